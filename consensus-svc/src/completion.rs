@@ -11,7 +11,8 @@ use std::time::Duration;
 use pinfold_common::Result;
 use pinfold_common::model::pin::known_size;
 use pinfold_common::model::request::{Owner, Succession};
-use pinfold_common::model::requests::{Requests, is_direct};
+use pinfold_common::model::requests::Requests;
+use pinfold_common::model::requests::has_both_modes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::command::Command as Kind;
@@ -282,8 +283,7 @@ fn mark(pin: &types::Pin, size: CopySize) -> Option<storage::Stored> {
 }
 
 fn needs_root_size(pin: &types::Pin) -> bool {
-    let has_direct_request = pin.owner_options.iter().any(|request| is_direct(request.max_depth));
-    has_direct_request && !is_direct(pin.max_depth) && pin.root_bytes.is_none()
+    has_both_modes(pin) && pin.root_bytes.is_none()
 }
 
 fn root_mark(pin: &types::Pin, size: CopySize) -> Option<storage::Stored> {

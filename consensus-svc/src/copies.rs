@@ -45,6 +45,21 @@ pub async fn have_minimum(
     awaited: &[Awaited<'_>],
     silent: &mut HashSet<PeerBytes>,
 ) -> Vec<bool> {
+    count_missing(cluster, peers, awaited, silent).await.into_iter().map(|missing| missing == 0).collect()
+}
+
+/// The number of complete copies of a pin on the peers that answer.
+pub async fn count(cluster: &Cluster, peers: &PeerTable, pin: &Pin, silent: &mut HashSet<PeerBytes>) -> usize {
+    let missing = count_missing(cluster, peers, &[Awaited { pin, min_copies: i32::MAX }], silent).await;
+    missing.first().map_or(0, |missing| i32::MAX as usize - missing)
+}
+
+async fn count_missing(
+    cluster: &Cluster,
+    peers: &PeerTable,
+    awaited: &[Awaited<'_>],
+    silent: &mut HashSet<PeerBytes>,
+) -> Vec<usize> {
     let holders = Holders::new(peers, &Default::default());
     let everywhere = holders.live().count().clamp(1, COPIES_IF_EVERYWHERE);
     let minimum = |awaited: &Awaited| usize::try_from(awaited.min_copies).ok().filter(|min| *min > 0);
@@ -66,7 +81,7 @@ pub async fn have_minimum(
             }
         }
     }
-    missing.into_iter().map(|missing| missing == 0).collect()
+    missing
 }
 
 /// Asks the holders for the size of a complete pin. `None` if none of them knows it yet.

@@ -19,8 +19,8 @@
 //!   snapshots; changes of the cluster secret. Raft's configuration follows the peerset.
 //! - `repin/`: detects failed peers, moves their pins, restores the spread, and rebalances. `plan/` decides (pure);
 //!   `plan/copies.rs` says whether a pin is lost, and `plan/balance.rs` which copies move.
-//! - `space/`: measures pins, meters transfers for quotas, and reports the usage. The sums are part of the state
-//!   (`pinset/tally.rs`).
+//! - `space/`: measures pins, and reports the usage. `ledger.rs` keeps the reservations of uploads, and `fetches.rs` stops
+//!   fetches that exceed a quota. Sums and reservations are part of the state (`pinset/tally.rs`, `reservations.rs`).
 //! - `survival/`: predicts outages, from the sums for each set of holders (`pinset/census.rs`).
 //! - `expiry/` removes expired requests, and `accounts/` has the users and tokens of the APIs.
 //! - `pinset/` is the replicated state machine (pure). `votes.rs` says who votes.
@@ -425,6 +425,7 @@ async fn serve_member(
         own,
         own_bytes: own.into(),
         successions: Default::default(),
+        quota_turn: Default::default(),
         node_id: member.node_id,
         state: stores.state.clone(),
         raft: raft.clone(),
@@ -480,6 +481,7 @@ async fn serve_member(
     tasks.spawn(essential("completion", completion::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("names", names.run(stop()), stop()));
     tasks.spawn(essential("usage records", space::run(cluster.clone(), stop()), stop()));
+    tasks.spawn(essential("reservations", space::ledger::expire(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("backup metric", content_backups::export_metric(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("allocation prefetcher", allocator.prefetch(stop()), stop()));
     tasks.spawn(essential("re-pinning", repin::run(repin.clone(), stop()), stop()));

@@ -23,6 +23,7 @@ use tonic::transport::Channel;
 use crate::error::{ConnectorError, Result};
 use crate::leases::{Lease, Leases};
 use crate::node::{DEFAULT_PROTECTION, GcEvents, NodeError, PinState};
+use crate::reservations::Reservations;
 use crate::tracker::plan::item::{HoldReason, Item, Operation};
 use crate::tracker::store::Store;
 use crate::tracker::{PAGE, Tracker};
@@ -62,6 +63,7 @@ impl Rows {
 pub struct Collector {
     pub tracker: Tracker,
     pub leases: Leases,
+    pub reservations: Reservations,
     pub channels: Channels,
     /// Address (host:port) of this peer's consensus-svc.
     pub consensus: String,
@@ -70,6 +72,7 @@ pub struct Collector {
 impl Collector {
     /// Starts a garbage collection. It needs no leader, so that it can free a disk on which consensus-svc has failed.
     pub async fn collect(&self) -> Result<GcEvents> {
+        self.check_reservations().await;
         let first = self.keep_for_operator().await?;
         let Some(node) = self.tracker.node.embedded() else { return Ok(self.tracker.node.gc(first.roots)) };
         let collector = self.clone();
@@ -157,12 +160,19 @@ impl Collector {
     pub async fn tidy(self, shutdown: Shutdown) {
         while shutdown.race(sleep(TIDY_INTERVAL)).await.is_some() {
             let work = async {
+                self.check_reservations().await;
                 self.end_pinned().await?;
                 self.end_expired().await
             };
             if let Some(Err(error)) = shutdown.race(work).await {
                 tracing::debug!(%error, "cannot end the leases of uploads; retrying");
             }
+        }
+    }
+
+    async fn check_reservations(&self) {
+        if let Err(error) = self.reservations.check().await {
+            tracing::debug!(%error, "cannot compare the unfinished uploads with their reservations; retrying");
         }
     }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipfs_blockstore::StoreError;
+use ipfs_node::Finished;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -34,11 +35,37 @@ pub struct Lease {
     known_since: Instant,
     /// The log index at which the pinset contains the roots. `None` until the gateway has reported it.
     pub pinned_at: Option<u64>,
+    /// `None` unless the blocks have no pin, and their user has a quota.
+    pub charge: Option<Charge>,
+    /// What holds the blocks in an embedded node, until the process ends.
+    pub upload: Option<Finished>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Charge {
+    pub user: String,
+    pub bytes: u64,
 }
 
 impl Lease {
-    fn new(id: u64, roots: Vec<Vec<u8>>, earlier_age: Duration) -> Lease {
-        Lease { id, roots: roots.into(), earlier_age, known_since: Instant::now(), pinned_at: None }
+    fn new(id: u64, roots: Vec<Vec<u8>>, earlier_age: Duration, charge: Option<Charge>) -> Lease {
+        Lease {
+            id,
+            roots: roots.into(),
+            earlier_age,
+            known_since: Instant::now(),
+            pinned_at: None,
+            charge,
+            upload: None,
+        }
+    }
+
+    /// `<id>`, or `<id>.<bytes>.<user in hexadecimal>`.
+    fn file_name(&self) -> String {
+        match &self.charge {
+            Some(Charge { user, bytes }) => format!("{}.{bytes}.{}", self.id, hex::encode(user)),
+            None => self.id.to_string(),
+        }
     }
 
     pub fn age(&self) -> Duration {
@@ -59,19 +86,29 @@ struct Table {
     leases: BTreeMap<u64, Lease>,
     roots: usize,
     last_id: u64,
+    /// The sum of the charges of each user.
+    charged: BTreeMap<String, u64>,
 }
 
 impl Table {
     fn insert(&mut self, lease: Lease) {
         self.roots += lease.roots.len();
         self.last_id = self.last_id.max(lease.id);
+        if let Some(charge) = &lease.charge {
+            *self.charged.entry(charge.user.clone()).or_default() += charge.bytes;
+        }
         self.leases.insert(lease.id, lease);
     }
 
-    fn remove(&mut self, id: u64) {
-        if let Some(lease) = self.leases.remove(&id) {
-            self.roots -= lease.roots.len();
+    fn remove(&mut self, id: u64) -> Option<Lease> {
+        let lease = self.leases.remove(&id)?;
+        self.roots -= lease.roots.len();
+        if let Some(charge) = &lease.charge
+            && let Some(sum) = self.charged.get_mut(&charge.user)
+        {
+            *sum -= charge.bytes;
         }
+        Some(lease)
     }
 }
 
@@ -91,23 +128,24 @@ impl Leases {
     }
 
     /// Begins a lease, and returns once it is on disk.
-    pub async fn add(&self, id: u64, roots: Vec<Vec<u8>>) -> Result<()> {
+    pub async fn add(&self, id: u64, roots: Vec<Vec<u8>>, charge: Option<Charge>) -> Result<()> {
         let bytes = roots.concat();
+        let lease = Lease::new(id, roots, Duration::ZERO, charge);
+        let name = lease.file_name();
         let mut evicted = Vec::new();
         {
             let mut table = self.table.lock();
-            table.insert(Lease::new(id, roots, Duration::ZERO));
+            table.insert(lease);
             while table.roots > MAX_ROOTS
                 && let Some(oldest) = table.leases.keys().next().copied()
             {
-                table.remove(oldest);
-                evicted.push(oldest);
+                evicted.extend(table.remove(oldest));
             }
         }
-        self.end(evicted).await;
+        self.delete_files(&evicted).await;
 
         let folder = self.folder.clone();
-        let written = spawn_blocking(move || write(&folder, id, &bytes)).await;
+        let written = spawn_blocking(move || write(&folder, &name, &bytes)).await;
         written.unwrap_or_else(|error| Err(error.into())).map_err(|error| failed(&self.folder, &error))
     }
 
@@ -118,42 +156,74 @@ impl Leases {
         }
     }
 
+    pub fn set_upload(&self, id: u64, upload: Finished) {
+        if let Some(lease) = self.table.lock().leases.get_mut(&id) {
+            lease.upload = Some(upload);
+        }
+    }
+
+    pub fn has(&self, id: u64) -> bool {
+        self.table.lock().leases.contains_key(&id)
+    }
+
+    pub fn upload_of(&self, id: u64) -> Option<Finished> {
+        self.table.lock().leases.get(&id)?.upload
+    }
+
+    /// The sum of the charges of each user who has had some.
+    pub fn charged(&self) -> BTreeMap<String, u64> {
+        self.table.lock().charged.clone()
+    }
+
+    pub fn charged_to(&self, user: &str) -> u64 {
+        self.table.lock().charged.get(user).copied().unwrap_or(0)
+    }
+
     /// Returns the leases for which `is_wanted` is true, the oldest first.
     pub fn select(&self, is_wanted: impl Fn(&Lease) -> bool) -> Vec<Lease> {
         self.table.lock().leases.values().filter(|lease| is_wanted(lease)).cloned().collect()
     }
 
     pub async fn end(&self, ids: Vec<u64>) {
-        if ids.is_empty() {
+        let ended: Vec<Lease> = ids.into_iter().filter_map(|id| self.table.lock().remove(id)).collect();
+        self.delete_files(&ended).await;
+    }
+
+    async fn delete_files(&self, leases: &[Lease]) {
+        if leases.is_empty() {
             return;
         }
-        for id in &ids {
-            self.table.lock().remove(*id);
-        }
-
-        let folder = self.folder.clone();
+        let paths: Vec<PathBuf> = leases.iter().map(|lease| self.folder.join(lease.file_name())).collect();
         let delete_files = move || {
-            for id in ids {
+            for path in paths {
                 // A file that cannot be deleted becomes a lease again at the next start, and then expires.
-                let _ = fs::remove_file(path(&folder, id));
+                let _ = fs::remove_file(path);
             }
         };
         let _ = spawn_blocking(delete_files).await;
     }
 }
 
-fn path(folder: &Path, id: u64) -> PathBuf {
-    folder.join(id.to_string())
+/// Reverses [`Lease::file_name`].
+fn parse_name(name: &str) -> Option<(u64, Option<Charge>)> {
+    match name.split('.').collect::<Vec<_>>()[..] {
+        [id] => Some((id.parse().ok()?, None)),
+        [id, bytes, user] => {
+            let user = String::from_utf8(hex::decode(user).ok()?).ok()?;
+            Some((id.parse().ok()?, Some(Charge { user, bytes: bytes.parse().ok()? })))
+        }
+        _ => None,
+    }
 }
 
-fn write(folder: &Path, id: u64, bytes: &[u8]) -> io::Result<()> {
+fn write(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     if !folder.exists() {
         fs::create_dir_all(folder)?;
         if let Some(parent) = folder.parent() {
             sync_folder(parent)?;
         }
     }
-    let mut file = File::create(path(folder, id))?;
+    let mut file = File::create(folder.join(name))?;
     file.write_all(bytes)?;
     file.sync_data()?;
     sync_folder(folder)
@@ -166,12 +236,12 @@ fn read_all(folder: &Path) -> io::Result<Table> {
     }
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        let Some((id, charge)) = entry.file_name().to_str().and_then(parse_name) else { continue };
         let bytes = fs::read(entry.path())?;
         // A crash can leave an incomplete file. Its upload was not acknowledged.
         let mut rest = bytes.as_slice();
         let roots = std::iter::from_fn(|| Cid::read_bytes(&mut rest).ok()).map(|cid| cid.to_bytes()).collect();
-        table.insert(Lease::new(id, roots, entry.metadata()?.modified()?.elapsed().unwrap_or_default()));
+        table.insert(Lease::new(id, roots, entry.metadata()?.modified()?.elapsed().unwrap_or_default(), charge));
     }
     Ok(table)
 }
@@ -191,8 +261,8 @@ mod tests {
         let roots = roots.map(|text| text.parse::<Cid>().unwrap().to_bytes()).to_vec();
         let leases = Leases::open(folder.path()).unwrap();
         let (ended, kept) = (leases.new_id(), leases.new_id());
-        leases.add(ended, roots[..1].to_vec()).await.unwrap();
-        leases.add(kept, roots.clone()).await.unwrap();
+        leases.add(ended, roots[..1].to_vec(), Some(Charge { user: "a.b".to_owned(), bytes: 5 })).await.unwrap();
+        leases.add(kept, roots.clone(), Some(Charge { user: "a.b".to_owned(), bytes: 7 })).await.unwrap();
         leases.end(vec![ended]).await;
 
         let leases = Leases::open(folder.path()).unwrap();

@@ -9,7 +9,7 @@
 //! - `tracker/`: makes the IPFS node follow the pinset; see below. `verifier.rs` and `survey.rs` find damaged copies,
 //!   and `adoption.rs` takes over the pins of an earlier peer.
 //! - `upload.rs` receives uploads, checks that they are complete, and protects them with a lease. `offers.rs` says
-//!   which blocks need not be sent.
+//!   which blocks need not be sent, and `reservations.rs` gives up what no reservation pays for.
 //! - `leases.rs` and `collection.rs` tell garbage collection what to keep. `reclaim.rs` decides when the embedded node
 //!   collects by itself, and `purges/` deletes purged pins.
 //! - `data_folder.rs` tells a disk that is not mounted from a new one.
@@ -49,6 +49,7 @@ mod providers;
 mod purges;
 mod reclaim;
 mod remainders;
+mod reservations;
 mod swarm;
 pub mod take_over;
 mod tracker;
@@ -293,7 +294,10 @@ async fn run_with(
         unfinished_pins: tracker::UnfinishedPins::default(),
     };
     let leases = leases::Leases::open(&folder)?;
+    let consensus = channels.to(ServiceKind::Consensus, &own, &config.consensus);
+    let reservations = reservations::Reservations::new(tracker.clone(), leases.clone(), consensus.clone(), own);
     let collector = collection::Collector {
+        reservations: reservations.clone(),
         tracker: tracker.clone(),
         leases: leases.clone(),
         channels: channels.clone(),
@@ -302,7 +306,6 @@ async fn run_with(
     let records =
         Records { routers: config.routers.clone(), network: node.embedded().and_then(EmbeddedNode::network).cloned() };
     let is_public = records.network.as_ref().is_some_and(|network| network.config().mode == Mode::Public);
-    let consensus = channels.to(ServiceKind::Consensus, &own, &config.consensus);
     let names = pinfold_common::model::names::follow(consensus.clone(), is_public, shutdown.clone());
     let resolver = Arc::new(Names::without_cache(records.clone()));
     let checker = (!config.tracker.is_witness).then(|| names::checker::Checker {
@@ -362,7 +365,7 @@ async fn run_with(
     };
     let shared = grpc::Shared {
         tracker: tracker.clone(),
-        uploads: upload::Uploads::new(tracker.clone(), leases, shutdown.clone()),
+        uploads: upload::Uploads::new(tracker.clone(), leases, reservations, shutdown.clone()),
         collector: collector.clone(),
         changed_statuses: grpc::ChangedStatuses::default(),
         node: node.clone(),

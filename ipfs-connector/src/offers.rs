@@ -4,10 +4,12 @@
 use std::collections::HashSet;
 
 use ipfs_node::Upload;
+use ipfs_node::{EmbeddedNode, Holding};
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::PinMode;
+use pinfold_proto::connector::UploadTerms;
 use pinfold_proto::connector::{OfferCall, OfferReply};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Pin;
@@ -29,7 +31,7 @@ pub async fn answer(tracker: &Tracker, offer: OfferCall) -> Result<OfferReply> {
     let subtrees = parse(&offer.subtrees)?;
     let mut reply = OfferReply { held_bytes: vec![-1; blocks.len()], has_subtrees: subtrees.is_empty() };
     let Some(node) = tracker.node.embedded() else { return Ok(reply) };
-    let upload = node.upload(&offer.upload).await?;
+    let upload = begin(node, &offer.upload, &offer.terms.unwrap_or_default()).await?;
 
     if !subtrees.is_empty() {
         let holders = node.holders(&subtrees).await?;
@@ -42,11 +44,27 @@ pub async fn answer(tracker: &Tracker, offer: OfferCall) -> Result<OfferReply> {
     if offer.user.is_some() && !blocks.is_empty() {
         let holders = node.holders(&blocks).await?;
         let pins = select(tracker, holders.pins(), |item| belongs_to(item, offer.user.as_deref())).await?;
-        let may_skip = upload.may_skip(&holders, &pins);
+        let may_skip = upload.may_skip(&blocks, &holders, &pins).await?;
         positions.retain(|at| may_skip[*at]);
     }
     vouch(&upload, &blocks, positions, &mut reply).await?;
     Ok(reply)
+}
+
+/// Begins or continues an upload. `key` is empty if it cannot be continued.
+pub async fn begin(node: &EmbeddedNode, key: &[u8], terms: &UploadTerms) -> crate::node::Result<Upload> {
+    let holding = if terms.payer.is_some() { Holding::OwnBlocks } else { Holding::Dags };
+    if key.is_empty() {
+        return Ok(node.single_upload(holding));
+    }
+    node.upload(key, Some(terms.reservation).filter(|id| *id != 0), holding).await
+}
+
+/// Returns for each block whether a finished pin of this user holds it.
+pub async fn are_pinned_by(tracker: &Tracker, node: &EmbeddedNode, cids: &[Cid], user: &str) -> Result<Vec<bool>> {
+    let holders = node.holders(cids).await?;
+    let pins = select(tracker, holders.pins(), |item| belongs_to(item, Some(user))).await?;
+    Ok(holders.held_by(&pins, None))
 }
 
 async fn vouch(upload: &Upload, blocks: &[Cid], positions: Vec<usize>, reply: &mut OfferReply) -> Result<()> {

@@ -2,28 +2,34 @@
 
 use std::sync::Arc;
 
-use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use ipfs_node::{EmbeddedNode, Measuring, Received as Verdict};
 use ipfs_unixfs::MAX_UPLOAD_ROOTS;
 use parking_lot::Mutex;
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_proto::connector::PutBlocks;
 use pinfold_proto::connector::put_blocks::Ending;
+use pinfold_proto::connector::{PutBlocks, UploadTerms};
 use pinfold_proto::ids::CidBytes;
 use tokio::sync::Semaphore;
 
-use crate::leases::Leases;
+use crate::kubo::directory;
+use crate::leases::{Charge, Leases};
 use crate::node::{Block, Blocks, NodeError, PutReport, Result};
+use crate::reservations::Reservations;
 use crate::tracker::Tracker;
+use crate::{error, offers};
 
 /// Maximum number of tasks that wait for running attempts. If there are more, pins wait for their regular retry.
 const MAX_WAITING_RETRIES: usize = 1024;
+/// With Kubo, the maximum number of blocks in an upload without a pin, if its user has a quota. Their CIDs are in memory.
+const MAX_UNPINNED_BLOCKS: usize = 500_000;
 
 pub struct Uploads {
     tracker: Tracker,
     leases: Leases,
+    reservations: Reservations,
     waiting_retries: Arc<Semaphore>,
     shutdown: Shutdown,
 }
@@ -33,6 +39,7 @@ pub struct Uploads {
 struct Received {
     roots: Vec<Cid>,
     ending: Ending,
+    is_unpinned: bool,
     last_block: Option<Cid>,
     /// Damaged copies that need one of the blocks.
     repairable: Vec<CidBytes>,
@@ -46,15 +53,22 @@ pub struct Stored {
 }
 
 impl Uploads {
-    pub fn new(tracker: Tracker, leases: Leases, shutdown: Shutdown) -> Uploads {
-        Uploads { tracker, leases, waiting_retries: Arc::new(Semaphore::new(MAX_WAITING_RETRIES)), shutdown }
+    pub fn new(tracker: Tracker, leases: Leases, reservations: Reservations, shutdown: Shutdown) -> Uploads {
+        Uploads {
+            tracker,
+            leases,
+            reservations,
+            waiting_retries: Arc::new(Semaphore::new(MAX_WAITING_RETRIES)),
+            shutdown,
+        }
     }
 
     /// Passes one message at a time to the node, so that a slow node slows down the sender.
-    pub async fn store(&self, messages: BoxStream<'static, Result<PutBlocks>>) -> Result<Stored> {
+    pub async fn store(&self, messages: BoxStream<'static, Result<PutBlocks>>) -> error::Result<Stored> {
         let mut messages = messages.fuse();
         let first = messages.next().await.transpose()?;
         let key = first.as_ref().map(|message| message.upload.clone()).unwrap_or_default();
+        let terms = first.as_ref().and_then(|message| message.terms.clone()).unwrap_or_default();
         let messages = stream::iter(first.map(Ok)).chain(messages);
         let lease = self.leases.new_id();
         let received = Arc::new(Mutex::new(Received::default()));
@@ -79,14 +93,14 @@ impl Uploads {
                 return None;
             }
             queue.uploaded(CidBytes::from_list(roots.clone())).await;
-            leases.add(lease, roots).await.err().map(Err)
+            leases.add(lease, roots, None).await.err().map(Err)
         });
         let lease_error = leasing.filter_map(std::future::ready);
 
         let blocks = blocks.chain(lease_error).boxed();
         let stored = match self.tracker.node.embedded() {
-            Some(node) => store_and_check(node, &key, blocks, &received).await,
-            None => self.tracker.node.put_blocks(blocks).await.map(|report| (report, None)),
+            Some(node) => self.store_in_embedded(node, &key, &terms, lease, blocks, &received).await,
+            None => self.store_in_kubo(&terms, lease, blocks, &received).await,
         };
         if matches!(stored, Err(_) | Ok((_, Some(Verdict::Incomplete)))) {
             self.leases.end(vec![lease]).await;
@@ -94,6 +108,96 @@ impl Uploads {
         let repairable = std::mem::take(&mut received.lock().repairable);
         self.retry(CidBytes::into_list(repairable)).await;
         stored.map(|(report, verdict)| Stored { report, lease, verdict })
+    }
+
+    /// `key` is empty if the upload cannot be continued.
+    async fn store_in_embedded(
+        &self,
+        node: &EmbeddedNode,
+        key: &[u8],
+        terms: &UploadTerms,
+        lease: u64,
+        blocks: Blocks,
+        received: &Mutex<Received>,
+    ) -> error::Result<(PutReport, Option<Verdict>)> {
+        let upload = offers::begin(node, key, terms).await?;
+        let report = upload.put(blocks).await?;
+        let (roots, ending) = {
+            let received = received.lock();
+            (received.roots(), received.ending)
+        };
+        if ending == Ending::Interrupted {
+            return Ok((report, None));
+        }
+
+        let holds_the_dags = key.is_empty() && terms.payer.is_none();
+        let mut kept = if holds_the_dags { upload.clone() } else { upload.with_dags(&roots).await? };
+        let verdict = match ending {
+            Ending::Unchecked | Ending::Interrupted => None,
+            Ending::Check => Some(node.check_received(&roots, Measuring::IfQuick).await?),
+            Ending::Measure => Some(node.check_received(&roots, Measuring::Always).await?),
+        };
+        if verdict == Some(Verdict::Incomplete) {
+            return Ok((report, verdict));
+        }
+
+        let charge = received.lock().charge(terms, &report);
+        let Some(charge) = charge else {
+            self.leases.set_upload(lease, kept.finish());
+            return Ok((report, verdict));
+        };
+        let tops = upload.tops(&roots).await?;
+        kept = upload.with_dags(&tops).await?;
+        let charged = self.leases.new_id();
+        self.reservations.lease(charged, &tops, charge, terms.reservation).await?;
+        self.leases.end(vec![lease]).await;
+        self.leases.set_upload(charged, kept.finish());
+        Ok((report, verdict))
+    }
+
+    async fn store_in_kubo(
+        &self,
+        terms: &UploadTerms,
+        lease: u64,
+        blocks: Blocks,
+        received: &Mutex<Received>,
+    ) -> error::Result<(PutReport, Option<Verdict>)> {
+        let cids = Arc::new(Mutex::new(Vec::new()));
+        let seen = terms.payer.is_some().then(|| cids.clone());
+        let blocks = blocks.inspect_ok(move |block| {
+            if let Some(mut cids) =
+                seen.as_ref().map(|seen| seen.lock()).filter(|cids| cids.len() <= MAX_UNPINNED_BLOCKS)
+            {
+                cids.push(block.cid);
+            }
+        });
+        let report = self.tracker.node.put_blocks(blocks.boxed()).await?;
+        let Some(charge) = received.lock().charge(terms, &report) else { return Ok((report, None)) };
+
+        let cids = std::mem::take(&mut *cids.lock());
+        if cids.len() > MAX_UNPINNED_BLOCKS {
+            let why =
+                format!("with a quota, an upload without a pin may have at most {MAX_UNPINNED_BLOCKS} blocks; pin it");
+            return Err(NodeError::Refused(why).into());
+        }
+        let (root, directories) = directory::keeping_only(&cids)?;
+        // The lease comes first, because a collection may begin at any time.
+        let charged = self.leases.new_id();
+        self.reservations.lease(charged, root.as_slice(), charge, terms.reservation).await?;
+        if !directories.is_empty() {
+            self.tracker.node.put_blocks(stream::iter(directories).map(Ok).boxed()).await?;
+        }
+        self.leases.end(vec![lease]).await;
+        Ok((report, None))
+    }
+
+    /// Handles the news that some roots of a lease will not be pinned. The lease itself protects the others.
+    pub fn refused(&self, lease: u64, has_pinned_roots: bool) {
+        match self.tracker.node.embedded().zip(self.leases.upload_of(lease)) {
+            Some((node, upload)) if has_pinned_roots => node.expire(upload),
+            Some((node, upload)) => node.abandon(upload),
+            None => {}
+        }
     }
 
     /// Handles the news that the pinset contains these roots of an upload from log entry `index` on.
@@ -128,34 +232,12 @@ impl Uploads {
     }
 }
 
-/// `key` is empty if the upload cannot be continued.
-async fn store_and_check(
-    node: &EmbeddedNode,
-    key: &[u8],
-    blocks: Blocks,
-    received: &Mutex<Received>,
-) -> Result<(PutReport, Option<Verdict>)> {
-    let upload = if key.is_empty() { None } else { Some(node.upload(key).await?) };
-    let report = match &upload {
-        Some(upload) => upload.put(blocks).await?,
-        None => node.put_blocks(blocks).await?,
-    };
-
-    let roots = received.lock().roots();
-    let ending = received.lock().ending;
-    let verdict = match ending {
-        Ending::Interrupted => return Ok((report, None)),
-        Ending::Unchecked => None,
-        Ending::Check => Some(node.check_received(&roots, Measuring::IfQuick).await?),
-        Ending::Measure => Some(node.check_received(&roots, Measuring::Always).await?),
-    };
-    if let Some(upload) = upload.filter(|_| verdict != Some(Verdict::Incomplete)) {
-        upload.hand_over(&roots).await?;
-    }
-    Ok((report, verdict))
-}
-
 impl Received {
+    /// `None` if a pin follows, or the user has no quota.
+    fn charge(&self, terms: &UploadTerms, report: &PutReport) -> Option<Charge> {
+        terms.payer.clone().filter(|_| self.is_unpinned).map(|user| Charge { user, bytes: report.bytes })
+    }
+
     /// Returns the blocks of a message.
     fn add(&mut self, message: PutBlocks, tracker: &Tracker) -> Result<Vec<Block>> {
         let parse = |bytes: &[u8]| cid_from_bytes(bytes).map_err(|error| NodeError::Refused(error.to_string()));
@@ -166,6 +248,7 @@ impl Received {
             self.roots.push(parse(root)?);
         }
         self.ending = message.ending();
+        self.is_unpinned = message.is_unpinned;
         let mut blocks = Vec::with_capacity(message.blocks.len());
         for block in message.blocks {
             let cid = parse(&block.cid)?;

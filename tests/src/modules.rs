@@ -37,7 +37,7 @@ impl Modules {
                 Some((last, parents)) if matches!(last.as_str(), "mod" | "lib" | "main") => parents.to_vec(),
                 Some(_) | None => names,
             };
-            if names.iter().any(|name| name == "tests") {
+            if names.iter().any(|name| name == "tests" || name.ends_with("_tests")) {
                 continue;
             }
             let module: &mut Module = modules.entry(names).or_default();

@@ -27,6 +27,7 @@ mod search;
 mod site_check;
 mod status;
 mod summary;
+mod uploads;
 mod usage;
 mod wait;
 mod watch;
@@ -78,7 +79,7 @@ impl Operations {
         shared_settings: Arc<[KeyValue]>,
         doctor: Doctor,
     ) -> Operations {
-        let uploads = add::AddContext::new(cluster.clone());
+        let uploads = add::AddContext { accounts: Some(accounts.clone()), ..add::AddContext::new(cluster.clone()) };
         let workers = vec![index.worker.clone()];
         Operations { uploads, cluster, index, accounts, shared_settings, doctor, workers, webhook: None }
     }

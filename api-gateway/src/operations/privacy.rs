@@ -1,5 +1,6 @@
 //! Removes from results what a tenant must not learn about other users and about the peers. Pure functions.
 
+use pinfold_common::model::requests::is_direct;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::{Code, Error};
@@ -38,13 +39,37 @@ pub fn error(viewer: &Viewer, error: Error) -> Error {
 }
 
 /// Keeps the holders of a pin. A quota that has stopped them may be that of another user.
-pub fn holders(viewer: &Viewer, mut peers: Vec<PeerStatus>) -> Vec<PeerStatus> {
+/// `pin` is what the viewer sees.
+pub fn holders(viewer: &Viewer, pin: &Pin, mut peers: Vec<PeerStatus>) -> Vec<PeerStatus> {
     let Some(tenant) = viewer.tenant() else { return peers };
+    if is_direct(pin.max_depth) {
+        peers = peers.into_iter().map(of_root_block).collect();
+    }
+    peers.iter_mut().for_each(|peer| peer.has_root = None);
     peers.retain(|peer| TrackerStatus::from_proto(peer.status) != TrackerStatus::Remote);
     for peer in peers.iter_mut().filter(|peer| peer.reason() == Reason::OverQuota) {
         peer.error = without_other_users(&peer.error, tenant);
     }
     peers
+}
+
+/// The status of a direct request. What happens to the rest of the content concerns only the recursive ones.
+pub fn of_root_block(peer: PeerStatus) -> PeerStatus {
+    let status = match peer.has_root {
+        Some(true) => TrackerStatus::Pinned,
+        Some(false) if peer.reason() == Reason::OverQuota => TrackerStatus::PinQueued,
+        Some(false) | None => return peer,
+    };
+    let PeerStatus { peer, peername, ipfs_id, ipfs_addresses, timestamp, .. } = peer;
+    PeerStatus {
+        peer,
+        peername,
+        ipfs_id,
+        ipfs_addresses,
+        timestamp,
+        status: status.to_proto().into(),
+        ..PeerStatus::default()
+    }
 }
 
 /// Replaces the details about a quota, unless it is that of this user.
@@ -59,7 +84,7 @@ pub fn without_other_users(text: &str, user: &str) -> String {
 /// Gives the status of a pin the labels that the viewer sees.
 pub fn status(viewer: &Viewer, pin: Option<&Pin>, info: GlobalPinInfo) -> GlobalPinInfo {
     match pin.and_then(|pin| viewer.sees(pin)) {
-        Some(pin) => item_of_pin(&pin, holders(viewer, info.peers)),
+        Some(pin) => item_of_pin(&pin, holders(viewer, &pin, info.peers)),
         None if viewer.tenant().is_some() => GlobalPinInfo { cid: info.cid, ..GlobalPinInfo::default() },
         None => info,
     }
@@ -78,6 +103,8 @@ pub fn removal(viewer: &Viewer, mut removal: Removal) -> Removal {
 
 /// `None` if the name is hidden.
 pub fn name(viewer: &Viewer, mut name: Name) -> Option<Name> {
+    name.is_foreign =
+        matches!(viewer, Viewer::User(user) if !name.owner.is_empty() && (name.owner != *user || name.orphaned));
     let Some(tenant) = viewer.tenant() else { return Some(name) };
     let versions = name.versions.iter_mut().chain(&mut name.pending).chain(&mut name.previews);
     for version in versions.filter(|version| version.user != tenant) {

@@ -46,16 +46,17 @@ impl Operations {
         rehearsed.map_err(|error| privacy::error(&user.viewer(), error))
     }
 
-    pub async fn publish(&self, user: &User, request: PublishName) -> Result<Name> {
-        cid_from_bytes(&request.cid)?;
+    pub async fn publish(&self, user: &User, mut request: PublishName) -> Result<Name> {
+        let root = cid_from_bytes(&request.cid)?;
         let name = self.rehearse(user, &request).await?;
         let name = Name { site: names::is_site_with(&name, request.settings.as_ref()), ..name };
-        let checked = self.check_version(&name, &request).await;
+        let (checked, is_empty) = tokio::join!(self.check_version(&name, &request), self.has_no_files(root));
+        request.is_empty = is_empty;
         if checked.is_err() {
             audit::record(user, "publish", &format!("{} {}", request.name, text::cid(&request.cid)), &checked);
         }
         let warnings = checked.map_err(|error| privacy::error(&user.viewer(), error))?;
-        Ok(Name { warnings, ..self.commit_version(user, request).await? })
+        Ok(with_warnings(self.commit_version(user, request).await?, warnings))
     }
 
     /// Publishes a preview with its settings. An empty `cid` stands for the newest one, unless the name has moved since.
@@ -130,12 +131,13 @@ impl Operations {
             if_current: name.pending.is_none().then(|| current(&name).to_vec()),
             message: version.message.clone(),
             restores: version.number,
+            is_empty: version.is_empty,
             ..PublishName::default()
         };
         let rolled_back = self.commit_version(user, request).await?;
         // The version may be from a time when the name was no site.
         let warnings = if name.site { self.warnings(&name, &version.cid).await? } else { Vec::new() };
-        Ok(Name { warnings, ..rolled_back })
+        Ok(with_warnings(rolled_back, warnings))
     }
 
     /// Fails if the blocks of an unpinned version have been collected, because the name would wait for them in vain.
@@ -216,6 +218,15 @@ impl Operations {
         }
         Ok(name)
     }
+}
+
+/// Also says whose name it is, if an administrator has changed that of somebody else.
+fn with_warnings(name: Name, mut warnings: Vec<String>) -> Name {
+    if name.is_foreign && !name.versions.is_empty() {
+        let Name { name, owner, .. } = &name;
+        warnings.insert(0, format!("the name {name} belongs to {owner}; `ctl name history {name}` lists its earlier versions, and `ctl name rollback {name}` goes back"));
+    }
+    Name { warnings, ..name }
 }
 
 fn changes_more_than_site(settings: &PublishSettings, name: &Name) -> bool {

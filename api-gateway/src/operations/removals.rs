@@ -2,6 +2,7 @@
 //! other users.
 
 use pinfold_common::model::names::payer;
+use pinfold_common::model::phrases::count;
 use pinfold_common::model::pin::{Pin, PinRequest};
 use pinfold_common::model::request::{Expiry, Kind, Needs, Owner, Request};
 use pinfold_common::model::requests::Requests;
@@ -10,6 +11,7 @@ use pinfold_common::rpc::channel::call;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api::RemovedReply;
+use pinfold_proto::consensus::CancelCall;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Consistency, PinCall, PinReply, RemovalsCall, RemovalsReply, UnpinCall};
 use pinfold_proto::types::{Removal, RemovedContent};
@@ -159,7 +161,7 @@ impl Operations {
             return Ok(ChangedPin { reply, warning: self.unrestored(user, cid, owner).await? });
         }
         removals.retain(|removal| !removal.purged);
-        let pin = revived(&removals, user.name(), Timestamp::now())
+        let mut pin = revived(&removals, user.name(), Timestamp::now())
             .ok_or_else(|| Error::rejected("the pin has been purged, so it cannot be restored"))?;
 
         let whole = Removal { pin: Some(pin.clone()), ..removals.swap_remove(0) };
@@ -171,7 +173,7 @@ impl Operations {
             }
             (RemovedContent::NeverStored, _) => "the cluster has never had all of the content".to_owned(),
             (RemovedContent::Gone, IfGone::Restore) => {
-                "the content is gone; the pin counts as lost until the peers have fetched it".to_owned()
+                "the content is gone; the pin is not available until the peers have fetched it".to_owned()
             }
             (RemovedContent::Gone, IfGone::Refuse) => {
                 return Err(Error::rejected(format!(
@@ -181,6 +183,8 @@ impl Operations {
             }
         };
 
+        // Content that the cluster was told to let go is not lost. A pin is marked again when it has a complete copy.
+        pin.stored &= remainder.content == RemovedContent::Present;
         Ok(ChangedPin { reply: self.pin_again(user, pin).await?, warning })
     }
 
@@ -204,6 +208,54 @@ impl Operations {
     /// Unpins a CID, and has its content deleted at once, unless other users need it or can restore it. Also works for a
     /// request that is removed already. Without an owner, an administrator purges the CID for all users.
     pub async fn purge(&self, user: &User, cid: &Cid, owner: Option<&str>, request_key: Vec<u8>) -> Result<ChangedPin> {
+        let purged = self.purge_requests(user, cid, owner, request_key).await?;
+        let owners: Vec<String> = match owner {
+            Some(owner) => vec![owner.to_owned()],
+            None if user.is_admin() => {
+                let removals =
+                    self.removals(user, Selection::Cid(cid.to_bytes()), None).await.unwrap_or_default().removals;
+                removals.iter().map(|removal| payer(&removal.owner).to_owned()).collect()
+            }
+            None => vec![user.name().to_owned()],
+        };
+        let notes = [purged.warning, self.purge_uploads(user, owners).await];
+        let notes: Vec<String> = notes.into_iter().filter(|note| !note.is_empty()).collect();
+        Ok(ChangedPin { reply: purged.reply, warning: notes.join("; ") })
+    }
+
+    /// Cancels the interrupted uploads of these users, because they may have blocks of purged content. Returns a note.
+    async fn purge_uploads(&self, user: &User, owners: Vec<String>) -> String {
+        let cancel = async {
+            let mut with_uploads: Vec<String> =
+                self.unfinished_uploads(user).await?.into_iter().map(|upload| upload.owner).collect();
+            with_uploads.retain(|owner| owners.contains(owner));
+            with_uploads.sort();
+            with_uploads.dedup();
+            let mut cancelled = 0;
+            for owner in with_uploads {
+                cancelled += self
+                    .cancel_uploads(CancelCall { owner: Some(owner), id: None, only_interrupted: true })
+                    .await?
+                    .len();
+            }
+            Ok::<_, Error>(cancelled)
+        };
+        match cancel.await {
+            Ok(0) => String::new(),
+            Ok(cancelled) => {
+                format!("cancelled {}, which may have had the content too", count(cancelled, "interrupted upload"))
+            }
+            Err(_) => "unfinished uploads may still have the content; see `ctl uploads ls`".to_owned(),
+        }
+    }
+
+    async fn purge_requests(
+        &self,
+        user: &User,
+        cid: &Cid,
+        owner: Option<&str>,
+        request_key: Vec<u8>,
+    ) -> Result<ChangedPin> {
         let call = UnpinCall { purge: true, owner: owner.map(str::to_owned), ..UnpinCall::default() };
         let reply = match self.unpin_with(user, cid, UnpinCall { request_key, ..call.clone() }).await {
             Err(error) if [Code::NotFound, Code::PermissionDenied].contains(&error.code) => {

@@ -47,7 +47,7 @@ impl Operations {
     ) -> Result<()> {
         let first = messages.try_next().await?.unwrap_or_default();
         let peers = peers_from_bytes(&first.peers).map_err(|error| error.context("peers"))?;
-        let params = AddParams::for_restore(first.pins, peers, first.expected_bytes)?;
+        let params = AddParams::for_restore(first.pins, peers, first.expected_bytes, first.merge)?;
 
         let groups = futures::stream::iter([Ok(first.blocks)]);
         let groups = futures::StreamExt::chain(groups, messages.map_ok(|message| message.blocks));
@@ -59,6 +59,7 @@ impl Operations {
         let request = |(cid, pin): (&Cid, &types::Pin)| PinRequest {
             saved: Some(Box::new(pin.clone())),
             user_allocations: peers.clone(),
+            is_undo: params.merges,
             requester: user.requester(),
             ..PinRequest::new(*cid)
         };
@@ -76,6 +77,12 @@ impl Operations {
             restored?;
         }
 
+        if !request.users.is_empty() {
+            let accounts = types::Accounts { users: request.users, ..types::Accounts::default() };
+            let added = self.change_accounts(Change::RestoreUsers(accounts)).await;
+            audit::record(user, "restore users", &audit::WHOLE, &added);
+            added?;
+        }
         let Some(accounts) = request.accounts else { return Ok(()) };
         let restored = self.change_accounts(Change::Restore(accounts)).await;
         audit::record(user, "restore users", &audit::WHOLE, &restored);

@@ -108,5 +108,5 @@ pub(super) fn found_pin(
     });
     let peers = peers.collect::<Result<Vec<api::PeerStatus>>>()?;
     let pin = privacy::changed_pin(viewer, entry.pin.unwrap_or_default());
-    Ok(api::FoundPin { pin: Some(pin), peers: privacy::holders(viewer, peers), unpinned })
+    Ok(api::FoundPin { peers: privacy::holders(viewer, &pin, peers), pin: Some(pin), unpinned })
 }

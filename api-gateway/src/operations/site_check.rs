@@ -3,8 +3,11 @@
 
 use std::time::Duration;
 
+use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_site::check::{Findings, Serving, check};
+use ipfs_unixfs::EntityKind;
 use ipfs_unixfs::content::ReadError;
+use ipfs_unixfs::content::{list, load};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::{Cid, Code, Error, Result};
@@ -20,6 +23,8 @@ const WARNING_DEADLINE: Duration = Duration::from_secs(3);
 /// Clients of gRPC receive an error in a header, so it must be short.
 const MAX_LISTED_FAULTS: usize = 5;
 const MAX_LISTED_WARNINGS: usize = 20;
+/// A version with more folders does not count as empty.
+const MAX_EMPTY_FOLDERS: usize = 1000;
 const EMPTY: &str = "there are no files for visitors";
 
 impl Operations {
@@ -63,6 +68,24 @@ impl Operations {
             warnings.push(format!("if {} is a website, publish it with --site", name.name));
         }
         Ok(warnings)
+    }
+
+    /// Whether a version consists only of folders. False if that cannot be found out quickly.
+    pub(super) async fn has_no_files(&self, root: Cid) -> bool {
+        let search = async {
+            let blocks = self.blocks(&User::Anyone, ReaderMemory::default())?;
+            let mut pending = vec![root];
+            for _ in 0..MAX_EMPTY_FOLDERS {
+                let Some(cid) = pending.pop() else { return Ok::<_, Error>(true) };
+                let kind @ (EntityKind::Directory(_) | EntityKind::Shard(_)) = load(&blocks, &cid).await?.kind else {
+                    break;
+                };
+                let entries: Vec<_> = list(blocks.clone(), kind).take(MAX_EMPTY_FOLDERS).try_collect().await?;
+                pending.extend(entries.into_iter().map(|entry| entry.cid));
+            }
+            Ok(false)
+        };
+        matches!(timeout(WARNING_DEADLINE, search).await, Ok(Ok(true)))
     }
 
     async fn run_check(&self, root: Cid, serving: Serving, deadline: Duration, findings: &mut Findings) -> Result<()> {

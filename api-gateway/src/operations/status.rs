@@ -81,10 +81,11 @@ impl Operations {
             let viewer = viewer.clone();
             async move {
                 let statuses = fanout::status_on_holders(&cluster, &pins, scope, cluster.min_index()).await;
-                let items = pins.iter().zip(statuses).filter_map(|(pin, mut peers)| {
+                let items = pins.iter().zip(statuses).filter_map(|(pin, peers)| {
+                    let mut peers = privacy::holders(&viewer, pin, peers);
                     peers.retain(|peer| filter.matches(TrackerStatus::from_proto(peer.status)));
                     let is_listed = filter == Filter::ALL || !peers.is_empty();
-                    is_listed.then(|| Ok(fanout::item_of_pin(pin, privacy::holders(&viewer, peers))))
+                    is_listed.then(|| Ok(fanout::item_of_pin(pin, peers)))
                 });
                 Ok(stream::iter(items.collect::<Vec<_>>()))
             }

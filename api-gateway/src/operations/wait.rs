@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pinfold_common::model::requests::is_direct;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::model::viewer::part_of_user;
 use pinfold_common::{Cid, Result};
@@ -40,10 +41,16 @@ impl Operations {
             let asking = status_one(&self.cluster, cid, pin.clone(), Scope::AllPeers, asked);
             let Ok(answer) = timeout_at(deadline + GRACE, asking).await else { return Ok((false, last)) };
             let status = answer?;
-            let statuses: Vec<TrackerStatus> =
-                status.peers.iter().map(|peer| TrackerStatus::from_proto(peer.status)).collect();
-            let is_complete = match &pin {
-                Some(pin) => has_enough_copies(part_of_user(pin, user.name()).as_ref().unwrap_or(pin), &statuses),
+            let own = pin.as_ref().map(|pin| part_of_user(pin, user.name()).unwrap_or_else(|| pin.clone()));
+            let needs_only_root = own.as_ref().is_some_and(|own| is_direct(own.max_depth));
+            let peers = status
+                .peers
+                .iter()
+                .cloned()
+                .map(|peer| if needs_only_root { privacy::of_root_block(peer) } else { peer });
+            let statuses: Vec<TrackerStatus> = peers.map(|peer| TrackerStatus::from_proto(peer.status)).collect();
+            let is_complete = match &own {
+                Some(own) => has_enough_copies(own, &statuses),
                 None => has_no_copy(&statuses),
             };
             let status = privacy::status(&viewer, pin.as_ref(), status);

@@ -12,6 +12,7 @@ pub mod pin_filter;
 pub(crate) mod pin_owner;
 pub mod request;
 pub mod requests;
+pub mod reservation;
 pub mod spread;
 pub mod status;
 pub mod viewer;

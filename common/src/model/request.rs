@@ -206,7 +206,7 @@ impl Needs {
         }
     }
 
-    /// The needs that satisfy all of these requests.
+    /// The needs that satisfy all of these requests, if each copy has all that any of them needs.
     pub fn of_all<'a>(requests: impl IntoIterator<Item = &'a Request>) -> Option<Needs> {
         requests.into_iter().map(|request| request.needs).reduce(Needs::with)
     }

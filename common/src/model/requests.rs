@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, HashSet};
 use pinfold_proto::types::{Labels, OwnerOptions, Pin, Time};
 
 use crate::model::pin::{MAX_ORIGINS, PinMode};
+use crate::model::request::Copies;
 use crate::model::request::{Expiry, Kind, NOBODY, Needs, Owner, Request, labels_of, set_labels};
 
 /// Maximum size of all requests of a pin from an export or a backup.
@@ -20,6 +21,21 @@ pub struct Requests(pub Vec<Request>);
 
 pub fn is_direct(max_depth: i32) -> bool {
     PinMode::of_depth(max_depth) == PinMode::Direct
+}
+
+/// Whether a pin is recursive, and has a direct request.
+pub fn has_both_modes(pin: &Pin) -> bool {
+    !is_direct(pin.max_depth) && pin.owner_options.iter().any(|request| is_direct(request.max_depth))
+}
+
+/// Whether the peers without a copy keep the root block of a recursive pin. They do if its holders may not be enough for
+/// a direct request.
+pub fn has_root_everywhere(pin: &Pin) -> bool {
+    let Copies::Between { min, .. } = Needs::of_pin(pin).copies else { return false };
+    let needs_more = |request: &OwnerOptions| {
+        u32::try_from(request.replication_factor_min).map_or(true, |own| own > min) || !request.chosen_peers.is_empty()
+    };
+    !is_direct(pin.max_depth) && pin.owner_options.iter().any(|entry| is_direct(entry.max_depth) && needs_more(entry))
 }
 
 impl Requests {
@@ -112,6 +128,13 @@ impl Requests {
         self
     }
 
+    /// The requests that decide about the holders. Beside a recursive request, a direct one does not, because each holder
+    /// stores everything. See [`has_root_everywhere`].
+    pub fn deciding_holders(&self) -> impl Iterator<Item = &Request> {
+        let are_all_direct = self.0.iter().all(Request::is_direct);
+        self.0.iter().filter(move |request| are_all_direct || !request.is_direct())
+    }
+
     /// The Unix time at which the next request expires.
     pub fn first_expiry(&self) -> Option<i64> {
         self.0.iter().filter_map(|request| request.needs.expiry.seconds()).min()
@@ -131,8 +154,9 @@ impl Requests {
         }
 
         let options = pin.options.get_or_insert_default();
-        options.replication_factor_min = all.copies.min_factor();
-        options.replication_factor_max = all.copies.max_factor();
+        let copies = Needs::of_all(self.deciding_holders()).unwrap_or(all).copies;
+        options.replication_factor_min = copies.min_factor();
+        options.replication_factor_max = copies.max_factor();
         // The expiry time ends only the requests of the owners.
         let expiry = Needs::of_all(self.owners()).map_or(Expiry::Never, |owners| owners.expiry);
         options.expire_at_seconds = expiry.stored();

@@ -64,6 +64,12 @@ pub fn decide(before: &Accounts, change: Change, now: Timestamp, new_key: [u8; 3
             }
         }
         Change::Restore(saved) => restore(&mut accounts, saved, now)?,
+        Change::RestoreUsers(saved) => {
+            let is_new = |user: &User| before.users.iter().all(|present| present.name != user.name);
+            for user in saved.users.into_iter().filter(is_new) {
+                add_user(&mut accounts, user)?;
+            }
+        }
     }
     accounts.users.sort_by(|left, right| left.name.cmp(&right.name));
     Ok(accounts)
@@ -82,6 +88,7 @@ pub fn has_taken_effect(accounts: &Accounts, change: &Change) -> bool {
         Change::Restore(saved) => accounts.users == saved.users,
         Change::SetLimits(_)
         | Change::SetAccess(_)
+        | Change::RestoreUsers(_)
         | Change::SetPassword(_)
         | Change::ResetAdmin(_)
         | Change::CreateSessionKey(_)

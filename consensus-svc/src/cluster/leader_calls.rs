@@ -181,6 +181,33 @@ impl LeaderCall for types::UsageCall {
     }
 }
 
+impl LeaderCall for consensus::ReserveCall {
+    type Reply = consensus::ReserveReply;
+    const ACTION: &str = "ask the leader to reserve space for an upload";
+
+    async fn send(channel: Channel, request: Request<Self>) -> Answer<Self::Reply> {
+        space(channel).reserve(request).await
+    }
+}
+
+impl LeaderCall for consensus::ReserveBlocksCall {
+    type Reply = consensus::ReserveReply;
+    const ACTION: &str = "ask the leader to reserve space for blocks";
+
+    async fn send(channel: Channel, request: Request<Self>) -> Answer<Self::Reply> {
+        space(channel).reserve_blocks(request).await
+    }
+}
+
+impl LeaderCall for consensus::CancelCall {
+    type Reply = types::ReservationsReply;
+    const ACTION: &str = "ask the leader to cancel uploads";
+
+    async fn send(channel: Channel, request: Request<Self>) -> Answer<Self::Reply> {
+        space(channel).cancel(request).await
+    }
+}
+
 impl LeaderCall for consensus::UploadedCall {
     type Reply = consensus::AllowanceReply;
     const ACTION: &str = "ask the leader about the space of the cluster";

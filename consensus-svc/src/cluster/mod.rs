@@ -36,6 +36,8 @@ pub struct Cluster {
     pub channels: Channels,
     pub leadership: watch::Receiver<Leadership>,
     pub successions: Successions,
+    /// Locked while the leader admits what counts against a quota, so that each decision sees the earlier ones.
+    pub quota_turn: tokio::sync::Mutex<()>,
 }
 
 impl Cluster {

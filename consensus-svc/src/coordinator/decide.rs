@@ -44,18 +44,11 @@ pub(super) struct Decider {
     allocator: Arc<Allocator>,
     /// Whether nearly all pins of the last batch were new. If so, the next batch starts with [`ReadScope::AssumeNew`].
     expect_new_items: AtomicBool,
-    /// Batches with requests of users who have limits run one at a time, so that each sees the usage of the others.
-    quota_turn: tokio::sync::Mutex<()>,
 }
 
 impl Decider {
     pub fn new(cluster: Arc<Cluster>, allocator: Arc<Allocator>) -> Decider {
-        Decider {
-            cluster,
-            allocator,
-            expect_new_items: AtomicBool::new(true),
-            quota_turn: tokio::sync::Mutex::default(),
-        }
+        Decider { cluster, allocator, expect_new_items: AtomicBool::new(true) }
     }
 
     /// Processes the jobs and answers them. Returns unfinished jobs, so that the next leader can process them. Retrying
@@ -103,7 +96,9 @@ impl Decider {
             let requester = open[item.job].job.work.requester(item.offset);
             requester.is_some_and(|requester| quotas::limited(&facts.accounts, payer(&requester.user)).is_some())
         };
-        let quota_turn = if items.iter().any(is_limited) { Some(self.quota_turn.lock().await) } else { None };
+        let quota_turn = if items.iter().any(is_limited) { Some(self.cluster.quota_turn.lock().await) } else { None };
+        // The reservations may have changed while the batch has waited for its turn.
+        let facts = self.cluster.state.facts();
         let now = Timestamp::now();
         let read_index = self.cluster.state.applied_index();
         let count = items.len();
@@ -139,10 +134,26 @@ impl Decider {
             },
             None => ObjectUsers::default(),
         };
-        let rows = Rows { pins: &existing, objects: &objects, restored: &restored, object_users: &object_users };
+        let other_labels = match self.read_other_labels(&objects, &existing).await {
+            Ok(labels) => labels,
+            Err(error) => return Err((unreadable(error), items)),
+        };
+        let rows = Rows {
+            pins: &existing,
+            objects: &objects,
+            restored: &restored,
+            object_users: &object_users,
+            other_labels: &other_labels,
+        };
         let tallies = if quota_turn.is_some() { self.cluster.state.tallies() } else { Arc::default() };
         let storing = facts.peers.storing().count() as u64;
-        let mut ledger = Ledger { accounts: &facts.accounts, before: &tallies, storing, added: Default::default() };
+        let mut ledger = Ledger {
+            accounts: &facts.accounts,
+            before: &tallies,
+            reservations: &facts.reservations,
+            storing,
+            added: Default::default(),
+        };
 
         let mut to_read = Vec::new();
         // The results of operations that need no log entry.
@@ -230,6 +241,20 @@ impl Decider {
             pins.insert(cid, Arc::new(attributed.unwrap_or(pin)));
         }
         Ok(pins)
+    }
+
+    /// See [`Rows::other_labels`].
+    async fn read_other_labels(
+        &self,
+        removed: &HashMap<i64, types::PinObject>,
+        pins: &HashMap<CidBytes, Arc<types::Pin>>,
+    ) -> store::Result<HashMap<i64, types::Labels>> {
+        let mut labels = HashMap::new();
+        for object in removed.values().filter(|object| pins.get(object.cid()).is_some_and(|pin| pin.objects > 1)) {
+            let others = self.cluster.state.objects_beside(object).await?;
+            labels.extend(owners::labels_of_objects(others).map(|found| (object.id, found)));
+        }
+        Ok(labels)
     }
 
     /// Requests all missing allocations in one call. An operation fails if there are not enough peers for its pin.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use pinfold_common::model::factors::Factors;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::request::{Copies, NOBODY, Request};
+use pinfold_common::model::requests::has_root_everywhere;
 use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{monitor, storage, types};
@@ -38,6 +39,8 @@ pub struct Draft {
     pub fallback: Option<Vec<PeerBytes>>,
     /// Whether the pin is allocated to peers that cannot take it.
     pub keeps_absent_holders: bool,
+    /// The ID of the reservation that the pin replaces, or 0.
+    pub ends_reservation: u64,
 }
 
 /// Whether peers that were chosen earlier replace the holders of an existing pin.
@@ -68,6 +71,7 @@ impl Draft {
             forgets_choices: false,
             fallback: None,
             keeps_absent_holders: false,
+            ends_reservation: 0,
         }
     }
 
@@ -115,7 +119,12 @@ impl Draft {
         requests.apply_to(&mut pin);
         let before = factors_of(&existing);
         let was_everywhere = is_everywhere(&existing);
+        let had_root_everywhere = has_root_everywhere(&existing);
         let mut draft = Draft::new(pin, Some(existing), peers);
+        if had_root_everywhere && is_direct(draft.pin.max_depth) {
+            draft.place_root(requests, peers);
+            return draft;
+        }
         let Some((min, max)) = counts(factors_of(&draft.pin)) else { return draft };
         if !was_everywhere && draft.holders.len() <= max {
             return draft;
@@ -139,6 +148,22 @@ impl Draft {
         }
         requests.record_in(&mut draft.pin);
         draft
+    }
+
+    /// Gives direct requests holders of their own, after the last recursive one has ended. All peers have the root block.
+    fn place_root(&mut self, requests: &Requests, peers: &PeerTable) {
+        if is_everywhere(&self.pin) {
+            return self.set_allocations(Vec::new());
+        }
+        let others = peers.storing().filter(|row| !row.removing).map(|row| row.peer_id());
+        let mut candidates = self.holders.clone();
+        candidates.extend(others.filter(|peer| !self.holders.contains(peer)).cloned());
+        candidates.sort_by_key(|peer| !peers.can_take(peer));
+        let staying = holders::needed(requests, &candidates);
+        self.keeps_absent_holders = staying.iter().any(|peer| !peers.can_take(peer) && !self.holders.contains(peer));
+        holders::make_room(&mut self.pin, staying.len());
+        self.set_allocations(staying);
+        requests.record_in(&mut self.pin);
     }
 
     /// Places a pin that has several requests. Each keeps its holders, and `chosen` are added for the new one. `preset`
@@ -197,6 +222,7 @@ impl Draft {
             predecessor: predecessor.map(Box::new),
             ending: self.ending.clone().map(Box::new),
             keeps_absent_holders: self.keeps_absent_holders,
+            ends_reservation: self.ends_reservation,
             ..storage::Put::default()
         }
     }

@@ -14,7 +14,7 @@ use crate::pinset::census::is_chosen;
 /// candidates, which are the oldest holders.
 pub fn needed(requests: &Requests, candidates: &[PeerBytes]) -> Vec<PeerBytes> {
     let mut needed = HashSet::new();
-    for request in &requests.0 {
+    for request in requests.deciding_holders() {
         let copies = match request.needs.copies {
             Copies::Between { max, .. } => max as usize,
             Copies::Everywhere => usize::MAX,

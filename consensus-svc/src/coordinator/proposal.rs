@@ -17,6 +17,7 @@ use prost::Message as _;
 
 use super::Work;
 use super::draft::Draft;
+use super::quotas::Freed;
 use super::quotas::{self, Ledger};
 use super::rules::{self, RuleContext};
 use crate::changes;
@@ -40,6 +41,8 @@ pub struct Rows<'a> {
     /// The IDs of the objects from a backup that the cluster has already.
     pub restored: &'a [i64],
     pub object_users: &'a ObjectUsers,
+    /// For the ID of an object that is removed: the labels of its user's other objects with the same CID.
+    pub other_labels: &'a HashMap<i64, types::Labels>,
 }
 
 impl Rows<'_> {
@@ -142,6 +145,9 @@ fn remove_object(call: &UnpinCall, rows: Rows, facts: &Facts) -> Result<Proposal
         return Ok(Proposal::Unpin { unpin, cluster_dag: None });
     }
     owners::remove_object(&mut requests, &object.user);
+    if let Some(labels) = rows.other_labels.get(&object.id) {
+        owners::label_objects(&mut requests, &object.user, labels.clone());
+    }
     Ok(leave(pin.clone(), &requests, unpin, facts))
 }
 
@@ -205,7 +211,10 @@ fn draft_pin(
     let mut draft = rules::pin(request, existing_pin, source.map(Arc::as_ref), context)?;
     if let Some(replacing) = request.object.as_ref().filter(|object| object.replaced_id != 0) {
         let (old, pin) = rows.object(replacing.replaced_id, replacing.replaced_cid(), requester)?;
-        replace(&mut draft, old, pin, context.now.seconds);
+        replace(&mut draft, old, pin, rows.other_labels.get(&old.id), context.now.seconds);
+    }
+    if let Some(upload) = &request.upload {
+        draft.ends_reservation = ended_reservation(upload, facts)?;
     }
 
     if is_restore(request) && (draft.existing.is_some() || check_members(facts, versions::ABSENT_HOLDERS).is_ok()) {
@@ -218,18 +227,33 @@ fn draft_pin(
     if is_charged {
         let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
         let owner = owners::name_of(requester);
-        let freed_bytes = freed_by(&draft, owner, rows, facts, ledger.storing);
-        ledger.admit(payer(owner), &draft, object_users, freed_bytes)?;
+        let freed = freed_by(&draft, owner, rows, facts, ledger.storing);
+        ledger.admit(payer(owner), &draft, object_users, freed, request.upload.as_ref())?;
         quotas::meter(&mut draft, Some(payer(owner)), &facts.accounts, &facts.names);
     }
     Ok(draft)
 }
 
-/// Lets the object of a draft replace `old`, which belongs to `pin`.
-fn replace(draft: &mut Draft, old: &types::PinObject, pin: &types::Pin, now_seconds: i64) {
+/// Returns the ID of the reservation that the pin of an upload replaces, or 0. Fails if the upload has been cancelled.
+fn ended_reservation(upload: &types::Upload, facts: &Facts) -> Result<u64> {
+    let Some(reservation) = facts.reservations.get(&upload.reservation) else { return Ok(0) };
+    if reservation.cancelled && reservation.attempts.iter().any(|attempt| attempt.id == upload.attempt) {
+        return Err(quotas::cancelled_upload());
+    }
+    Ok(if reservation.cancelled || upload.has_more_roots { 0 } else { reservation.id })
+}
+
+/// Lets the object of a draft replace `old`, which belongs to `pin`. `others` are the labels of its user's other objects.
+fn replace(
+    draft: &mut Draft,
+    old: &types::PinObject,
+    pin: &types::Pin,
+    others: Option<&types::Labels>,
+    now_seconds: i64,
+) {
     let new = draft.object.clone().unwrap_or_default();
     let changed = if pin.cid == draft.pin.cid { &mut draft.pin } else { draft.predecessor.insert(pin.clone()) };
-    rules::replace_object(changed, old, &new, now_seconds);
+    rules::replace_object(changed, old, &new, others, now_seconds);
     draft.replaced = Some(storage::Unpin {
         cid: pin.cid.clone(),
         expected_revision: pin.revision,
@@ -239,14 +263,14 @@ fn replace(draft: &mut Draft, old: &types::PinObject, pin: &types::Pin, now_seco
 }
 
 /// The charge for what an owner lets go as soon as the pin of this draft is complete.
-fn freed_by(draft: &Draft, owner: &str, rows: Rows, facts: &Facts, storing: u64) -> u64 {
+fn freed_by(draft: &Draft, owner: &str, rows: Rows, facts: &Facts, storing: u64) -> Freed {
     let freed = |pin: &types::Pin, is_leaving: &dyn Fn(&Request) -> bool| {
-        quotas::freed_bytes(pin, payer(owner), is_leaving, rows.object_users.of(pin), storing)
+        Freed::of(pin, payer(owner), is_leaving, rows.object_users.of(pin), storing)
     };
     if let Some(predecessor) = &draft.predecessor {
         return freed(predecessor, &|request| request.is_replaced_by(draft.pin.cid()));
     }
     let versions = quotas::outgoing_versions(&facts.names, owner, draft.pin.cid());
     let pins = versions.iter().filter_map(|cid| rows.pins.get(cid));
-    pins.map(|pin| freed(pin, &|request| request.owner.is(owner))).fold(0, u64::saturating_add)
+    pins.map(|pin| freed(pin, &|request| request.owner.is(owner))).fold(Freed::default(), Freed::and)
 }

@@ -1,17 +1,21 @@
 //! Refuses pins that would exceed the limits of their users. Contains only pure functions.
 
+use pinfold_common::ids::shorten;
 use pinfold_common::model::names::{holder, holding_name};
 use pinfold_common::model::pin::known_size;
 use pinfold_common::model::request::{Depth, Request};
 use pinfold_common::model::requests::Requests;
+use pinfold_common::model::reservation;
 use pinfold_common::size::{number_text, size_text};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::Tally;
 use pinfold_proto::types::{Accounts, Name, Pin, User};
+use pinfold_proto::types::{Reservation, Upload};
 
 use super::draft::Draft;
 use crate::pinset::names::{Names, size_limit};
+use crate::pinset::reservations::{self, Reservations};
 use crate::pinset::tally::{Sign, Subject, Tallies, charged_bytes, charges, combine};
 
 pub fn account<'a>(accounts: &'a Accounts, name: &str) -> Option<&'a User> {
@@ -55,6 +59,34 @@ pub fn over_quota(user: &str, quota: u64, used: u64, needed: u64) -> Error {
     )
 }
 
+/// Like [`over_quota`], and names the largest of the reservations that count.
+pub fn over_quota_with(user: &str, quota: u64, used: u64, needed: u64, mut counted: Vec<&Reservation>) -> Error {
+    /// Clients of gRPC receive an error in a header, so it must be short.
+    const MAX_NAMED: usize = 3;
+
+    let error = over_quota(user, quota, used, needed);
+    if counted.is_empty() {
+        return error;
+    }
+    counted.sort_by_key(|one| std::cmp::Reverse(reservation::charged_bytes(one)));
+    let describe = |one: &&Reservation| {
+        let size = size_text(reservation::charged_bytes(one));
+        format!("{} ({:?}, {size})", reservation::id_text(one.id), shorten(reservation::label(one)))
+    };
+    let mut named: Vec<String> = counted.iter().take(MAX_NAMED).map(describe).collect();
+    if counted.len() > MAX_NAMED {
+        named.push("others that `ctl uploads ls` lists".to_owned());
+    }
+    let size = size_text(reservations::sum(counted));
+    let hint =
+        format!("{size} belong to unfinished uploads, which `ctl uploads rm <id>` cancels: {}", named.join(", "));
+    Error::new(error.code, format!("{}; {hint}", error.message))
+}
+
+pub fn cancelled_upload() -> Error {
+    Error::rejected("the upload has been cancelled, so nothing was pinned")
+}
+
 /// The versions that an owner lets go when its name moves to the CID `successor`, which is empty if it is not known yet.
 /// There are none unless the owner is a name.
 pub fn outgoing_versions(names: &Names, owner: &str, successor: &CidBytes) -> Vec<CidBytes> {
@@ -81,28 +113,45 @@ pub fn outgoing_of(name: &Name, successor: &CidBytes) -> Vec<CidBytes> {
     others.chain(kept[staying..].iter().copied()).cloned().collect()
 }
 
-/// How much less a user is charged for a pin when the owners leave that satisfy `is_leaving`.
-pub fn freed_bytes(
-    pin: &Pin,
-    user: &str,
-    is_leaving: impl Fn(&Request) -> bool,
-    object_users: &[String],
-    storing: u64,
-) -> u64 {
-    let charge = |requests: &Requests| {
-        let own = charges(pin, requests, object_users).remove(user);
-        own.map_or(0, |own| charged_bytes(own.tally(pin), storing))
-    };
-    let all = Requests::without_labels(pin);
-    let staying =
-        all.clone().without(|entry| !entry.is_for_objects() && entry.owner.payer() == user && is_leaving(entry));
-    charge(&all).saturating_sub(charge(&staying))
+/// What a user is no longer charged for when some requests end.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Freed {
+    pub bytes: u64,
+    pub pins: u64,
+}
+
+impl Freed {
+    /// For one pin, when the owners leave that satisfy `is_leaving`.
+    pub fn of(
+        pin: &Pin,
+        user: &str,
+        is_leaving: impl Fn(&Request) -> bool,
+        object_users: &[String],
+        storing: u64,
+    ) -> Freed {
+        let charge = |requests: &Requests| {
+            charges(pin, requests, object_users).remove(user).map_or(Tally::default(), |own| own.tally(pin))
+        };
+        let all = Requests::without_labels(pin);
+        let before = charge(&all);
+        let after =
+            charge(&all.without(|entry| !entry.is_for_objects() && entry.owner.payer() == user && is_leaving(entry)));
+        Freed {
+            bytes: charged_bytes(before, storing).saturating_sub(charged_bytes(after, storing)),
+            pins: before.pins.saturating_sub(after.pins),
+        }
+    }
+
+    pub fn and(self, other: Freed) -> Freed {
+        Freed { bytes: self.bytes.saturating_add(other.bytes), pins: self.pins + other.pins }
+    }
 }
 
 /// The usage of users while the leader decides about one batch.
 pub struct Ledger<'a> {
     pub accounts: &'a Accounts,
     pub before: &'a Tallies,
+    pub reservations: &'a Reservations,
     /// Number of peers that store content.
     pub storing: u64,
     /// What the accepted requests of the batch add.
@@ -111,9 +160,16 @@ pub struct Ledger<'a> {
 
 impl Ledger<'_> {
     /// Counts a request of the user `name`, or refuses it. Requests that need no more than before always pass.
-    /// `object_users` are the users of the existing pin's objects. `freed_bytes` is the charge for the versions that go
-    /// when this pin is complete.
-    pub fn admit(&mut self, name: &str, draft: &Draft, object_users: &[String], freed_bytes: u64) -> Result<()> {
+    /// `object_users` are the users of the existing pin's objects. `freed` is the charge for the versions that go
+    /// when this pin is complete. `upload` has brought the content.
+    pub fn admit(
+        &mut self,
+        name: &str,
+        draft: &Draft,
+        object_users: &[String],
+        freed: Freed,
+        upload: Option<&Upload>,
+    ) -> Result<()> {
         let Some(user) = limited(self.accounts, name) else { return Ok(()) };
         let charge = |pin: &Pin| charges(pin, &Requests::without_labels(pin), object_users).remove(name);
         let share = |pin: &Pin| charge(pin).map_or(Tally::default(), |own| own.tally(pin));
@@ -125,7 +181,7 @@ impl Ledger<'_> {
         let used = combine(self.before.of(&subject), Sign::Add, self.added.of(&subject));
 
         // A replaced object stays only until its successor is complete.
-        let spare = u64::from(draft.replaced.is_some());
+        let spare = u64::from(draft.replaced.is_some()).max(freed.pins);
         let adds_pin = new.pins > old.pins;
         if let Some(most) = user.max_pins
             && adds_pin
@@ -143,11 +199,18 @@ impl Ledger<'_> {
         if let Some(quota) = user.quota_bytes {
             let bytes = |tally| charged_bytes(tally, self.storing);
             let needed = bytes(new).saturating_sub(bytes(old));
-            let staying = bytes(used).saturating_sub(freed_bytes);
+            // Blocks without a pin give way to a pin by CID, because they are usually its content.
+            let counts = |other: &&Reservation| match upload {
+                Some(upload) => other.id != upload.reservation,
+                None => !reservation::is_for_blocks(other),
+            };
+            let counted: Vec<&Reservation> = reservations::of_user(self.reservations, name).filter(counts).collect();
+            let reserved = reservations::sum(counted.iter().copied());
+            let staying = bytes(used).saturating_sub(freed.bytes).saturating_add(reserved);
             let would_exceed = needed > 0 && staying.saturating_add(needed) > quota;
             let is_used_up = staying >= quota;
             if would_exceed || (has_unknown_size && adds_pin && is_used_up) {
-                return Err(over_quota(name, quota, staying, needed));
+                return Err(over_quota_with(name, quota, staying, needed, counted));
             }
         }
 

@@ -318,7 +318,7 @@ fn describe_upload(pin: &mut types::Pin, upload: &types::Upload, requests: &Requ
 }
 
 /// Adds a removed pin, or one from a backup whose blocks have just been stored. A pin that exists keeps its requests and
-/// its holders. Only the undoing of a removal adds further requests to it.
+/// its holders. With `is_undo`, it also gets the requests of the owners that it lacks.
 fn restore(
     request: &PinRequest,
     saved: &types::Pin,
@@ -340,8 +340,9 @@ fn restore(
         requests.record_in(&mut pin);
     } else if joins {
         let returning = std::mem::replace(&mut requests, Requests::of(&pin));
-        for own in returning.0 {
-            if requests.of_owner(own.owner.as_str()).is_none() {
+        for own in returning.0.into_iter().filter(|own| !own.needs.expiry.has_passed(context.now.seconds)) {
+            // Whoever has kept only the root block gets the whole content back.
+            if requests.of_owner(own.owner.as_str()).is_none_or(|present| present.is_direct() && !own.is_direct()) {
                 check_size(&requests, &own)?;
                 owners::set(&mut requests, own);
             }
@@ -398,13 +399,25 @@ fn receivers(request: &PinRequest, peers: &PeerTable) -> Result<Vec<PeerBytes>> 
 }
 
 /// Removes an object that a new one replaces from its pin. If the new object has another CID, its user keeps the old
-/// content until the new one is complete.
-pub fn replace_object(pin: &mut types::Pin, old: &types::PinObject, new: &types::PinObject, now_seconds: i64) {
+/// content until the new one is complete. `others` are the labels of the other objects of the old one's user.
+pub fn replace_object(
+    pin: &mut types::Pin,
+    old: &types::PinObject,
+    new: &types::PinObject,
+    others: Option<&types::Labels>,
+    now_seconds: i64,
+) {
     let mut requests = Requests::of(pin);
     if new.cid != old.cid {
         owners::keep_for_successor(&mut requests, &old.user, &new.user, new.cid(), now_seconds);
     }
     owners::remove_object(&mut requests, &old.user);
+    if let Some(mut labels) = others.cloned() {
+        if new.cid == old.cid && new.user == old.user {
+            owners::add_origins(&mut labels, new.origins.clone());
+        }
+        owners::label_objects(&mut requests, &old.user, labels);
+    }
     let is_only_new =
         |request: &&mut Request| new.cid == old.cid && request.owner.is(&new.user) && request.objects() == 1;
     if let Some(request) = requests.0.iter_mut().find(is_only_new) {

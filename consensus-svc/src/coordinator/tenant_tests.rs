@@ -9,6 +9,7 @@ use std::sync::Arc;
 use pinfold_common::model::factors::Factors;
 use pinfold_common::model::pin::PinRequest;
 use pinfold_common::model::request::{Expiry, Request};
+use pinfold_common::model::requests::has_root_everywhere;
 use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::time::Timestamp;
@@ -31,11 +32,17 @@ use crate::pinset::tally::{Sign, Subject, Tallies};
 use crate::pinset::{self, ItemOutcome, Outcome, View};
 use crate::store::{Facts, ObjectUsers};
 
+mod quotas;
+
 const TENANT: &str = "ann";
 const OTHER: &str = "bob";
 const CIDS: u8 = 3;
 const PEERS: u8 = 4;
-const ROOT_BYTES: u64 = 100;
+const ROOT_BYTES: u64 = 1;
+
+fn size_bytes(number: u8) -> u64 {
+    1_000_000 * (1 + u64::from(number))
+}
 
 #[derive(Clone, Debug)]
 struct Wishes {
@@ -140,7 +147,8 @@ impl World {
     }
 
     fn facts(&self) -> Facts {
-        Facts { peers: self.view.peers.clone(), accounts: self.view.accounts.clone(), ..Facts::default() }
+        let View { peers, accounts, names, reservations, .. } = self.view.clone();
+        Facts { peers, accounts, names, reservations, ..Facts::default() }
     }
 
     fn pin(&self, number: u8) -> Option<Arc<types::Pin>> {
@@ -228,16 +236,32 @@ impl World {
     }
 
     fn run(&mut self, step: &Step) -> Result<()> {
-        let work = self.work(step)?;
+        self.submit(&self.work(step)?)
+    }
+
+    fn submit(&mut self, work: &Work) -> Result<()> {
         let facts = self.facts();
         let pins = self.pins().into_iter().map(|pin| (pin.cid().clone(), pin)).collect();
         let objects: HashMap<i64, types::PinObject> = self.objects.clone().into_iter().collect();
-        let rows = Rows { pins: &pins, objects: &objects, restored: &[], object_users: &ObjectUsers::default() };
+        let others = |removed: &types::PinObject| {
+            let is_beside = |other: &&types::PinObject| {
+                other.id != removed.id && other.user == removed.user && other.cid == removed.cid
+            };
+            Some((removed.id, owners::labels_of_objects(self.objects.values().filter(is_beside).cloned().collect())?))
+        };
+        let other_labels = &self.objects.values().filter_map(others).collect();
+        let rows =
+            Rows { other_labels, pins: &pins, objects: &objects, restored: &[], object_users: &ObjectUsers::default() };
         let before = self.tallies();
-        let mut ledger =
-            Ledger { accounts: &facts.accounts, before: &before, storing: PEERS.into(), added: Tallies::default() };
+        let mut ledger = Ledger {
+            accounts: &facts.accounts,
+            before: &before,
+            reservations: &facts.reservations,
+            storing: PEERS.into(),
+            added: Tallies::default(),
+        };
         let context = RuleContext { defaults: Factors { min: 1, max: 2 }, now: self.now, peers: &facts.peers };
-        let mut proposal = proposal::of(&work, 0, rows, &facts, &mut ledger, context)?;
+        let mut proposal = proposal::of(work, 0, rows, &facts, &mut ledger, context)?;
         if let Proposal::Put(draft) = &mut proposal
             && let Some(question) = draft.allocate.take()
         {
@@ -291,7 +315,7 @@ impl World {
     fn measure(&mut self) {
         for pin in self.pins() {
             let about = storage::Stored { cid: pin.cid.clone(), expected_revision: pin.revision, ..Default::default() };
-            let size_bytes = if is_direct(pin.max_depth) { ROOT_BYTES } else { 1000 + u64::from(pin.cid[4]) };
+            let size_bytes = if is_direct(pin.max_depth) { ROOT_BYTES } else { size_bytes(pin.cid[4]) };
             let mut reports = vec![storage::Stored { size_bytes, measured: true, ..about.clone() }];
             if !is_direct(pin.max_depth) && Requests::of(&pin).0.iter().any(Request::is_direct) {
                 reports.push(storage::Stored { root_bytes: Some(ROOT_BYTES), ..about });
@@ -321,12 +345,17 @@ impl World {
         }
     }
 
-    /// Checks that each request of the tenant has its copies, and its mode.
+    /// Checks that each request of the tenant has its copies and its mode, and that no direct one has more than its root.
     fn check_copies(&self) {
         for pin in self.pins() {
+            let copies = |request: &Request| usize::try_from(request.needs.copies.max_factor()).unwrap_or(PEERS.into());
+            let paid: usize = Requests::of(&pin).0.iter().filter(|request| !request.is_direct()).map(copies).sum();
+            let most = usize::try_from(pin.options.as_ref().unwrap().replication_factor_max).unwrap_or(PEERS.into());
+            assert!(is_direct(pin.max_depth) || most <= paid, "{pin:?}");
             for request in Requests::of(&pin).of_user(TENANT) {
                 let wanted = usize::try_from(request.needs.copies.min_factor()).unwrap_or(PEERS.into());
-                assert!(holders(&pin).len() >= wanted, "{pin:?}");
+                let is_on_all = request.is_direct() && has_root_everywhere(&pin);
+                assert!(holders(&pin).len() >= wanted || is_on_all, "{pin:?}");
                 assert!(request.is_direct() || !is_direct(pin.max_depth), "{pin:?}");
             }
         }
@@ -337,7 +366,9 @@ impl World {
         let mut found = Vec::new();
         for pin in self.pins() {
             let requests = Requests::of(&pin);
-            let chosen = requests.of_user(TENANT).flat_map(|request| &request.chosen_peers);
+            // The root block of a direct request stays on its chosen peers in any case.
+            let recursive = requests.of_user(TENANT).filter(|request| !request.is_direct());
+            let chosen = recursive.flat_map(|request| &request.chosen_peers);
             found.extend(
                 chosen.filter(|peer| holders(&pin).contains(peer)).map(|peer| (pin.cid.clone(), peer.to_vec())),
             );
@@ -418,4 +449,18 @@ fn without_users_a_replaced_object_takes_neither_a_plain_pin_nor_its_own_content
         world.wait();
         assert_eq!(world.pin(0).is_some(), has_plain_pin);
     }
+}
+
+#[test]
+fn a_deleted_object_leaves_no_labels() {
+    let mut world = World::new();
+    let mut run = |cid, action| {
+        world.run(&Step { user: OTHER, cid, action }).unwrap();
+        world.pin(0).unwrap().options.clone().unwrap().name
+    };
+    for name in 1..=3 {
+        assert_eq!(run(0, Action::AddObject { name }), "bob-1");
+    }
+    assert_eq!(run(0, Action::RemoveObject), "bob-2");
+    assert_eq!(run(0, Action::ReplaceObject { name: 4 }), "bob-3");
 }

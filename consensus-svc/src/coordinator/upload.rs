@@ -61,6 +61,11 @@ pub(super) async fn adapt_to_older_members(cluster: &Cluster, request: &mut PinR
         request.is_undo = false;
         request.saved.as_deref_mut().into_iter().for_each(owners::without_own_labels);
     }
+    if let Some(upload) = &mut request.upload
+        && versions::check_members(&facts.settings, &facts.peers, versions::RESERVATIONS).is_err()
+    {
+        *upload = types::Upload { reservation: 0, attempt: 0, has_more_roots: false, ..std::mem::take(upload) };
+    }
     let has_new_fields = request.upload.is_some() || request.kept.inherit;
     if !has_new_fields || versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok() {
         return;

@@ -130,7 +130,7 @@ fn is_done(item: &ItemOutcome) -> bool {
 }
 
 /// Returns the clocks of the voters. If the monitor does not answer, only the leader's clock is known.
-async fn clocks(cluster: &Cluster, leader: i64) -> Clocks {
+pub async fn clocks(cluster: &Cluster, leader: i64) -> Clocks {
     let facts = cluster.state.facts();
     let voters: Vec<&PeerBytes> = facts
         .peers

@@ -13,6 +13,8 @@ use pinfold_proto::consensus::{
     ChangeNameReply, DrainPeerCall, DrainPeerReply, FetchedCall, PinManyCall, PinManyReply, PinReply, ReadIndexCall,
     ReadIndexReply, RemovePeerCall, RemovePeerReply, StoreSecretCall, StoreSecretReply, UnpinCall, UploadedCall,
 };
+use pinfold_proto::consensus::{CancelCall, ReserveBlocksCall, ReserveCall, ReserveReply};
+use pinfold_proto::types::ReservationsReply;
 use pinfold_proto::types::{
     ContentBackups, MaintainCall, MaintainReply, MoveCall, Pin, RecordBackupCall, RepinChangeCall, RepinStatusCall,
     RepinStatusReply, RotateSecretCall, RotateSecretReply, UnsatisfiedCall, UnsatisfiedReply, UsageCall, UsageReply,
@@ -23,6 +25,7 @@ use super::{Services, pin_many_reply};
 use crate::cluster::{Origin, whole};
 use crate::repin::control;
 use crate::space::usage;
+use crate::space::{fetches, ledger};
 use crate::{accounts, content_backups, membership};
 
 #[tonic::async_trait]
@@ -118,12 +121,24 @@ impl SpaceForward for Services {
         ))
     }
 
+    async fn reserve(&self, request: Request<ReserveCall>) -> Result<Response<ReserveReply>, Status> {
+        Ok(Response::new(ledger::reserve(&self.cluster, &self.meter, whole(request)?, Origin::Forwarded).await?))
+    }
+
+    async fn reserve_blocks(&self, request: Request<ReserveBlocksCall>) -> Result<Response<ReserveReply>, Status> {
+        Ok(Response::new(ledger::reserve_blocks(&self.cluster, whole(request)?, Origin::Forwarded).await?))
+    }
+
+    async fn cancel(&self, request: Request<CancelCall>) -> Result<Response<ReservationsReply>, Status> {
+        Ok(Response::new(ledger::cancel(&self.cluster, whole(request)?, Origin::Forwarded).await?))
+    }
+
     async fn uploaded(&self, request: Request<UploadedCall>) -> Result<Response<AllowanceReply>, Status> {
         Ok(Response::new(self.meter.uploaded(&self.cluster, whole(request)?, Origin::Forwarded).await?))
     }
 
     async fn fetched(&self, request: Request<FetchedCall>) -> Result<Response<AllowanceReply>, Status> {
-        Ok(Response::new(self.meter.fetched(&self.cluster, whole(request)?, Origin::Forwarded).await?))
+        Ok(Response::new(fetches::fetched(&self.cluster, &self.meter, whole(request)?, Origin::Forwarded).await?))
     }
 
     async fn record_backup(&self, request: Request<RecordBackupCall>) -> Result<Response<ContentBackups>, Status> {

@@ -1,14 +1,15 @@
 //! `pinfold.consensus.v1.Space`: usage and quotas, for the services of this peer.
 
 use pinfold_proto::consensus::space_server::Space;
-use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
+use pinfold_proto::consensus::{AllowanceReply, CancelCall, FetchedCall, ReserveBlocksCall, ReserveCall, ReserveReply};
 use pinfold_proto::types::{ContentBackups, RecordBackupCall, UsageCall, UsageReply};
+use pinfold_proto::types::{ReservationsCall, ReservationsReply};
 use tonic::{Request, Response, Status};
 
 use super::Services;
 use crate::cluster::Origin;
 use crate::content_backups;
-use crate::space::usage;
+use crate::space::{fetches, ledger, usage};
 
 #[tonic::async_trait]
 impl Space for Services {
@@ -18,12 +19,24 @@ impl Space for Services {
         ))
     }
 
-    async fn uploaded(&self, request: Request<UploadedCall>) -> Result<Response<AllowanceReply>, Status> {
-        Ok(Response::new(self.meter.uploaded(&self.cluster, request.into_inner(), Origin::Own).await?))
+    async fn reserve(&self, request: Request<ReserveCall>) -> Result<Response<ReserveReply>, Status> {
+        Ok(Response::new(ledger::reserve(&self.cluster, &self.meter, request.into_inner(), Origin::Own).await?))
+    }
+
+    async fn reserve_blocks(&self, request: Request<ReserveBlocksCall>) -> Result<Response<ReserveReply>, Status> {
+        Ok(Response::new(ledger::reserve_blocks(&self.cluster, request.into_inner(), Origin::Own).await?))
+    }
+
+    async fn reservations(&self, _request: Request<ReservationsCall>) -> Result<Response<ReservationsReply>, Status> {
+        Ok(Response::new(ledger::list(&self.cluster).await?))
+    }
+
+    async fn cancel(&self, request: Request<CancelCall>) -> Result<Response<ReservationsReply>, Status> {
+        Ok(Response::new(ledger::cancel(&self.cluster, request.into_inner(), Origin::Own).await?))
     }
 
     async fn fetched(&self, request: Request<FetchedCall>) -> Result<Response<AllowanceReply>, Status> {
-        Ok(Response::new(self.meter.fetched(&self.cluster, request.into_inner(), Origin::Own).await?))
+        Ok(Response::new(fetches::fetched(&self.cluster, &self.meter, request.into_inner(), Origin::Own).await?))
     }
 
     async fn record_backup(&self, request: Request<RecordBackupCall>) -> Result<Response<ContentBackups>, Status> {

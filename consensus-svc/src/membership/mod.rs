@@ -183,7 +183,7 @@ async fn propose(cluster: &Cluster, term: u64, kind: Kind) -> Result<Option<type
             Refusal::TooOld => {
                 Error::new(Code::Incompatible, "upgrade that peer: its release lacks features that this cluster uses")
             }
-            Refusal::AccountsChanged | Refusal::NameChanged | Refusal::OlderMembers => {
+            Refusal::AccountsChanged | Refusal::NameChanged | Refusal::ReservationChanged | Refusal::OlderMembers => {
                 Error::internal("a command about a peer was refused for an unexpected reason")
             }
         }),

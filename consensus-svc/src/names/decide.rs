@@ -152,8 +152,11 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
         }
         Change::Restore(saved) => {
             if stored(label, context).is_none() {
-                *name = settings::restored(saved, context.names)?;
+                *name = comparing_again(settings::restored(saved, context.names)?, now);
                 name.sequence = next_sequence(saved.sequence, now);
+            } else if name.key.is_empty() && !saved.key.is_empty() && name.id == saved.id {
+                name.key = settings::restored(saved, &Names::new())?.key;
+                *name = comparing_again(std::mem::take(name), now);
             }
         }
         Change::Checked(_) if name.orphaned => {}
@@ -165,6 +168,8 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
         Change::Outranked(Outranked { own_sequence, found_sequence, .. }) => {
             if *own_sequence == name.sequence {
                 name.sequence = next_sequence(name.sequence.max(*found_sequence), now);
+                // Mirrors may have a list that is newer than all that this cluster knows.
+                *name = comparing_again(std::mem::take(name), now);
             }
         }
         Change::MirrorPins(_) => {}
@@ -193,6 +198,17 @@ fn apply_due_settings(name: &mut Name, request: &PublishName, context: &Context)
     name.replication_factor_min = configured.replication_factor_min;
     name.replication_factor_max = configured.replication_factor_max;
     Ok(Some(PublishSettings { replication_factor_min: None, replication_factor_max: None, ..asked.clone() }))
+}
+
+/// Makes a share give up its lists, because they may be outdated. It publishes none until it has compared its pins with the
+/// list that its link has on the network. Other names stay as they are.
+pub fn comparing_again(before: Name, now: Timestamp) -> Name {
+    let mut name = before.clone();
+    let Some(sharing) = &mut name.sharing else { return before };
+    sharing.is_taking_over = true;
+    name.versions.clear();
+    name.pending = None;
+    with_releases(&before, name, now)
 }
 
 fn cut(problem: &str) -> String {
@@ -290,12 +306,19 @@ pub fn moved(before: &Name, all: &Names, size_bytes: u64, now: Timestamp) -> Nam
     with_releases(before, name, now)
 }
 
-/// Stops keeping the versions beyond the newest ones, and notes the CIDs that the name no longer needs.
+/// Stops keeping the versions beyond the newest ones, and notes the CIDs that the name no longer needs. The newest version
+/// with files stays in any case.
 fn with_releases(before: &Name, mut name: Name, now: Timestamp) -> Name {
     let mut kept: Vec<CidBytes> = Vec::new();
+    let with_files = name.versions.iter().find(|version| version.kept && !version.is_empty).cloned();
     name.versions.truncate(MAX_VERSIONS as usize);
+    if let Some(with_files) = with_files.as_ref().filter(|version| !name.versions.contains(version)) {
+        name.versions.pop();
+        name.versions.push(with_files.clone());
+    }
     for version in &mut name.versions {
-        if version.kept && kept.len() < name.keep as usize && !kept.contains(version.cid()) {
+        let has_place = kept.len() < name.keep as usize || with_files.as_ref() == Some(version);
+        if version.kept && has_place && !kept.contains(version.cid()) {
             kept.push(version.cid().clone());
         }
         version.kept = kept.contains(version.cid());

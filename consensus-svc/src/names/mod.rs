@@ -33,7 +33,7 @@ use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::coordinator::{Coordinator, single};
 use crate::pinset::names::Names;
 use crate::pinset::{Outcome, versions};
-use crate::space::meter;
+use crate::space::charges;
 use crate::store::Facts;
 
 /// Maximum time for which a reader waits for a change.
@@ -51,6 +51,12 @@ pub fn shown(name: &Name, with_key: bool) -> Name {
     let key = if with_key { name.key.clone() } else { Vec::new() };
     let records = if with_key { name.records.clone() } else { Vec::new() };
     Name { key, records, has_key: !name.key.is_empty(), ..name.clone() }
+}
+
+/// Returns the names of a state that has been restored, recovered or imported.
+pub fn after_restore(names: &Names) -> Arc<Names> {
+    let changed = |name: &Arc<Name>| Arc::new(decide::comparing_again(name.as_ref().clone(), Timestamp::now()));
+    Arc::new(names.iter().map(|(label, name)| (label.clone(), changed(name))).collect())
 }
 
 /// Like [`shown`], with the interval of look-ups that applies now.
@@ -163,7 +169,15 @@ impl Registry {
     }
 
     /// A follower forwards the request to the leader. It is repeated if the leader changes.
-    pub async fn change(&self, request: ChangeNameCall, origin: Origin) -> Result<ChangeNameReply> {
+    pub async fn change(&self, mut request: ChangeNameCall, origin: Origin) -> Result<ChangeNameReply> {
+        // An older leader would refuse the request.
+        if self.check_members(versions::RESERVATIONS).is_err() {
+            match &mut request.change {
+                Some(Change::Publish(publish)) => publish.is_empty = false,
+                Some(Change::Restore(name)) => *name = versions::without_empty_marks(std::mem::take(name)),
+                Some(_) | None => {}
+            }
+        }
         let (change, requester) = self.admit(&request)?;
         if let Change::Publish(publish) | Change::PublishList(publish) = change {
             cid_from_bytes(&publish.cid)?;
@@ -213,7 +227,7 @@ impl Registry {
         if let Change::Publish(publish) = change {
             let keeps_more = publish.settings.as_ref().is_some_and(|settings| settings.keep > Some(after.keep));
             if publish.preview || keeps_more {
-                meter::check_version(&self.cluster, &after, publish.cid()).await?;
+                charges::check_version(&self.cluster, &after, publish.cid()).await?;
             }
         }
         // Restored pins keep the copies that they had, even if the default of this cluster is another one.
@@ -231,6 +245,9 @@ impl Registry {
             after = versions::without_site_fields(after);
         }
 
+        if self.check_members(versions::RESERVATIONS).is_err() {
+            after = versions::without_empty_marks(after);
+        }
         let mut index = if before == Some(&after) { read_index } else { self.commit(term, &after).await? };
         if after.removed {
             // If this fails, the upkeep finishes the removal.

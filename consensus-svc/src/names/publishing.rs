@@ -9,6 +9,12 @@ use pinfold_proto::types::{Name, NameVersion, PublishName};
 /// Maximum number of versions that wait to be unpinned.
 const MAX_RELEASED: usize = 1000;
 const MAX_PREVIEWS: usize = 10;
+/// The usual CIDs of an empty folder, for versions whose blocks nobody has read.
+const EMPTY_FOLDERS: [&str; 3] = [
+    "QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn",
+    "bafybeiczsscdsbs7ffqz55asqdf3smv6klcw3gofszvwlyarci47bgf354",
+    "bafyaabakaieac",
+];
 const MAX_MESSAGE_BYTES: usize = 500;
 
 /// A request without a CID is the rehearsal of an upload. It changes nothing, and fails if every CID would be refused.
@@ -33,6 +39,7 @@ pub fn publish(name: &mut Name, request: &PublishName, user: &str, now: Timestam
         message: request.message.clone(),
         restores: if name.versions.iter().any(is_restored) { request.restores } else { 0 },
         settings: request.settings.clone(),
+        is_empty: request.is_empty,
         ..NameVersion::default()
     };
     if request.preview {
@@ -91,7 +98,8 @@ pub fn propose(name: &mut Name, version: NameVersion, now: Timestamp) -> Result<
     check_released(name)?;
     let number = next_number(name);
     let is_new = version.cid != current(name);
-    name.pending = is_new.then(|| NameVersion { number, time: Some(now.into()), kept: true, ..version });
+    let is_empty = version.is_empty || EMPTY_FOLDERS.contains(&text::cid(&version.cid).as_str());
+    name.pending = is_new.then(|| NameVersion { number, is_empty, time: Some(now.into()), kept: true, ..version });
     Ok(())
 }
 

@@ -80,10 +80,11 @@ pub fn configure(
         if name.following.is_some() {
             return Err(Error::rejected(format!("{} follows another name, so it has no key", name.name)));
         }
+        let had_key = !name.key.is_empty();
         name.key = if key.is_empty() { new_key.to_vec() } else { key.clone() };
         let old_id = std::mem::replace(&mut name.id, key::id(&name.key)?.to_bytes());
         // The lists so far must not appear under the link of an imported key.
-        if let Some(sharing) = name.sharing.as_mut().filter(|_| !key.is_empty() && old_id != name.id) {
+        if let Some(sharing) = name.sharing.as_mut().filter(|_| !key.is_empty() && (old_id != name.id || !had_key)) {
             sharing.is_taking_over = true;
             name.versions.clear();
             name.pending = None;
@@ -234,6 +235,7 @@ pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
         removed: false,
         has_key: false,
         paused: false,
+        is_foreign: false,
         warnings: Vec::new(),
         records: Vec::new(),
         ..saved.clone()

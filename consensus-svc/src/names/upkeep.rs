@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
+use pinfold_common::model::names::current;
 use pinfold_common::model::names::holder;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Result};
 use pinfold_proto::consensus::UnpinCall;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::{Name, Pin, ReleasedVersion};
 use tokio::time::timeout;
 
@@ -109,6 +111,7 @@ impl Registry {
         let mut silent = HashSet::new();
         let complete = copies::have_minimum(&self.cluster, &facts.peers, &awaited, &mut silent).await;
         for ((name, pin), is_complete) in waiting.iter().zip(complete) {
+            let is_complete = is_complete || self.may_return_to(name, pin, &mut silent).await?;
             let limit = name.following.as_ref().map_or(0, |following| following.max_size_bytes);
             let size = if is_complete && !pin.measured {
                 copies::size_of(&self.cluster, &facts.peers, pin, &silent).await
@@ -133,6 +136,18 @@ impl Registry {
             }
         }
         Ok(())
+    }
+
+    /// Whether `pin` is an earlier version that has as many complete copies as the current one. Going back to it then
+    /// weakens nothing, and need not wait for a holder that is down.
+    async fn may_return_to(&self, name: &Name, pin: &Pin, silent: &mut HashSet<PeerBytes>) -> Result<bool> {
+        if name.versions.iter().all(|version| version.cid != pin.cid) {
+            return Ok(false);
+        }
+        let Some(present) = self.cluster.state.get(current(name)).await.map_err(unreadable)? else { return Ok(false) };
+        let peers = &self.cluster.state.facts().peers;
+        let earlier_copies = copies::count(&self.cluster, peers, pin, silent).await;
+        Ok(earlier_copies > 0 && earlier_copies >= copies::count(&self.cluster, peers, &present, silent).await)
     }
 
     /// With a quota, only one version waits, and only until there is a further one, because it does not count.

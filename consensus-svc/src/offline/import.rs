@@ -55,7 +55,7 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     let replacement = Replacement::begin(folder.path())?;
     let mut initial = new_cluster(config, LogId { term: TERM, node: 0, index: PINS_INDEX }, 1);
     initial.accounts = accounts;
-    initial.names = names;
+    initial.names = crate::names::after_restore(&names);
     let name = path.unwrap_or(Path::new("stdin"));
     let filled = match path {
         Some(path) => {

@@ -67,7 +67,7 @@ async fn recover(
     initial.settings = facts.settings.clone();
     SecretChange::forget(&mut initial.settings);
     initial.accounts = facts.accounts.clone();
-    initial.names = facts.names.clone();
+    initial.names = crate::names::after_restore(&facts.names);
     let mut builder = StateBuilder::new(replacement.path()).await?;
     let mut after = Vec::new();
     let mut count = 0;

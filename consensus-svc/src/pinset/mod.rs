@@ -15,6 +15,7 @@ mod outcome;
 pub mod owners;
 mod peers;
 pub mod removals;
+pub mod reservations;
 pub mod tally;
 #[cfg(test)]
 mod tests;
@@ -84,6 +85,8 @@ pub struct Dirty {
     pub accounts: bool,
     /// Changed names. If `View::names` does not contain one, its stored row must be deleted.
     pub names: BTreeSet<String>,
+    /// IDs of changed reservations. If `View::reservations` does not contain one, its stored row must be deleted.
+    pub reservations: BTreeSet<u64>,
     /// Ranges of timestamps. For each range, all stored request keys outside of it must be deleted before `keys` is
     /// written.
     pub prune_keys: Vec<KeyRange>,
@@ -110,6 +113,8 @@ pub struct View {
     pub accounts: Arc<types::Accounts>,
     /// All names. Always loaded.
     pub names: Arc<names::Names>,
+    /// All reservations. Always loaded.
+    pub reservations: Arc<reservations::Reservations>,
     /// Loaded outcomes by request key. `None`: the key is unknown.
     pub keys: HashMap<Vec<u8>, Option<storage::StoredOutcome>>,
     /// The ID of the cluster. Empty until the command `Found` is applied.
@@ -180,6 +185,7 @@ pub fn cids_of(command: &storage::Command) -> Vec<&CidBytes> {
             | Kind::Setting(_)
             | Kind::SetAccounts(_)
             | Kind::SetName(_)
+            | Kind::SetReservations(_)
             | Kind::Found(_)
             | Kind::RequireVersion(_),
         )
@@ -217,6 +223,7 @@ pub fn keys_of(command: &storage::Command) -> BTreeSet<&[u8]> {
             | Kind::Setting(_)
             | Kind::SetAccounts(_)
             | Kind::SetName(_)
+            | Kind::SetReservations(_)
             | Kind::Found(_)
             | Kind::RequireVersion(_),
         )
@@ -255,8 +262,9 @@ pub fn apply(view: &mut View, index: u64, command: &storage::Command) -> Result<
         Kind::Remove(remove) => Ok(peers::remove(view, index, remove)),
         Kind::Found(found) => Ok(peers::found(view, index, found)),
         Kind::Setting(setting) => Ok(change_setting(view, setting)),
-        Kind::SetAccounts(change) => Ok(set_accounts(view, index, change)),
-        Kind::SetName(change) => Ok(names::set(view, index, change)),
+        Kind::SetAccounts(change) => Ok(set_accounts(view, &entry, change)),
+        Kind::SetName(change) => Ok(set_name(view, &entry, change)),
+        Kind::SetReservations(changes) => Ok(reservations::set(view, index, changes)),
         Kind::RequireVersion(require) => versions::require(view, index, require),
     }
 }
@@ -350,6 +358,7 @@ fn put(view: &mut View, entry: &Entry, put: &storage::Put) -> Result<ItemOutcome
         return Ok(ItemOutcome::Stale(Stale::Moved));
     }
     view.put(entry.index, pin.clone(), &put.cause);
+    reservations::delete(view, put.ends_reservation);
     if let Some((ending, before)) = put.ending.as_deref().zip(existing) {
         view.dirty.removals.extend(removals::between(&before, Some(pin), ending, entry.moment()));
         if ending.object != 0 {
@@ -482,7 +491,18 @@ fn change_setting(view: &mut View, setting: &storage::Setting) -> Outcome {
     Outcome::Done
 }
 
-fn set_accounts(view: &mut View, index: u64, change: &storage::SetAccounts) -> Outcome {
+fn set_name(view: &mut View, entry: &Entry, change: &storage::SetName) -> Outcome {
+    let is_in_use = |view: &View| view.names.get(&change.name).is_some_and(|name| !name.removed);
+    let was_in_use = is_in_use(view);
+    let outcome = names::set(view, entry.index, change);
+    if was_in_use && !is_in_use(view) {
+        reservations::cancel(view, entry.index, entry.at_seconds, |upload| upload.name == change.name);
+    }
+    outcome
+}
+
+fn set_accounts(view: &mut View, entry: &Entry, change: &storage::SetAccounts) -> Outcome {
+    let index = entry.index;
     if view.accounts.revision != change.expected_revision {
         return Outcome::Refused(Refusal::AccountsChanged);
     }
@@ -491,6 +511,7 @@ fn set_accounts(view: &mut View, index: u64, change: &storage::SetAccounts) -> O
     view.dirty.accounts = true;
     if !change.orphaning.is_empty() {
         names::orphan(view, index, &change.orphaning);
+        reservations::cancel(view, index, entry.at_seconds, |reservation| reservation.owner == change.orphaning);
     }
     Outcome::Done
 }

@@ -30,6 +30,8 @@ pub enum Refusal {
     AccountsChanged,
     /// The name has changed since it was read.
     NameChanged,
+    /// A reservation has changed since it was read.
+    ReservationChanged,
     /// The release of this peer lacks features that the cluster uses.
     TooOld,
     /// Some members have a lower minor wire version than the required one.

@@ -71,8 +71,28 @@ pub fn add_object(requests: &mut Requests, request: Request) {
     earlier.needs = earlier.needs.with(needs);
     earlier.kind = Kind::Objects(NonZeroU64::MIN.saturating_add(earlier.objects()));
 
-    let origins = &mut earlier.labels.origins;
-    let known = std::mem::replace(origins, request.labels.origins);
+    add_origins(&mut earlier.labels, request.labels.origins);
+}
+
+/// Gives the pin objects of a user other labels, because the object is gone that they came from.
+pub fn label_objects(requests: &mut Requests, user: &str, labels: Labels) {
+    if let Some(at) = position_of_objects(requests, user) {
+        requests.0[at].labels = labels;
+    }
+}
+
+/// The labels that objects of one user have together. The oldest must come first.
+pub fn labels_of_objects(objects: Vec<PinObject>) -> Option<Labels> {
+    objects.into_iter().map(labels_of_object).reduce(|mut labels, later| {
+        add_origins(&mut labels, later.origins);
+        labels
+    })
+}
+
+/// The newest origins come first.
+pub fn add_origins(labels: &mut Labels, newest: Vec<Vec<u8>>) {
+    let origins = &mut labels.origins;
+    let known = std::mem::replace(origins, newest);
     let others: Vec<Vec<u8>> = known.into_iter().filter(|origin| !origins.contains(origin)).collect();
     origins.extend(others);
     origins.truncate(MAX_ORIGINS);

@@ -49,6 +49,20 @@ pub const SITES: u32 = 3;
 /// Minor version of `Peer.machine`. Members with this version also agree on which peers vote and where copies belong, so
 /// the leader rearranges votes and copies only if all members have it.
 pub const PROTECTION: u32 = 4;
+/// Minor version of `SetReservations`, `Put.ends_reservation` and `NameVersion.is_empty`.
+pub const RESERVATIONS: u32 = pinfold_common::model::reservation::FIRST_VERSION;
+
+fn has_empty_version(name: &types::Name) -> bool {
+    name.versions.iter().chain(&name.pending).chain(&name.previews).any(|version| version.is_empty)
+}
+
+/// Returns a name as a peer without [`RESERVATIONS`] can store it.
+pub fn without_empty_marks(mut name: types::Name) -> types::Name {
+    for version in name.versions.iter_mut().chain(&mut name.pending).chain(&mut name.previews) {
+        version.is_empty = false;
+    }
+    name
+}
 
 fn has_site_fields(name: &types::Name) -> bool {
     // A share cannot do without this field, because it would replace the list of its link.
@@ -133,6 +147,11 @@ fn has_user_limits(accounts: &types::Accounts) -> bool {
 /// Returns the minor version that a peer needs to apply this command.
 pub fn needed_by(command: &Kind) -> u32 {
     match command {
+        Kind::SetReservations(_) => RESERVATIONS,
+        Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(|put| put.ends_reservation != 0) => {
+            RESERVATIONS
+        }
+        Kind::SetName(change) if change.value.as_deref().is_some_and(has_empty_version) => RESERVATIONS,
         Kind::PeerJoin(join) if join.peer.as_ref().is_some_and(|peer| !peer.machine.is_empty()) => PROTECTION,
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(|put| put.keeps_absent_holders) => {
             ABSENT_HOLDERS

@@ -1,33 +1,24 @@
-//! Stops uploads and fetches that exceed a quota, on the leader.
-//!
-//! What a peer has fetched is recorded in the pin. Running uploads and blocks without a pin are counted in memory, so a
-//! new leader forgets the blocks that were stored without a pin, until their upload is continued.
+//! Counts uploads in the memory of the leader, while a member has 0.4.0 and so cannot store reservations. A new leader
+//! forgets them.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pinfold_common::model::factors::Factors;
-use pinfold_common::model::names::{holder, payer};
-use pinfold_common::model::pin::known_size;
-use pinfold_common::model::request::Request;
-use pinfold_common::model::requests::Requests;
 use pinfold_common::size::size_text;
 use pinfold_common::{Code, Error, Result};
+use pinfold_proto::consensus::reserve_call::Step;
 use pinfold_proto::consensus::uploaded_call::State;
-use pinfold_proto::consensus::{AllowanceReply, FetchedCall, UploadedCall};
-use pinfold_proto::ids::CidBytes;
-use pinfold_proto::storage::command::Command as Kind;
-use pinfold_proto::storage::{MarkStored, Stored};
-use pinfold_proto::types::Name;
+use pinfold_proto::consensus::{AllowanceReply, ReserveCall, ReserveReply, UploadedCall};
+use pinfold_proto::types::Reservation;
 
-use crate::cluster::{Cluster, Origin, Retry, unreadable};
-use crate::coordinator::quotas::{account, freed_bytes, limited, outgoing_of, outgoing_versions, over_quota};
-use crate::pinset::names::size_limit;
-use crate::pinset::tally::{Subject, charged_bytes, charges, counted_copies};
+use super::charges;
+use crate::cluster::{Cluster, Origin, Retry};
+use crate::coordinator::quotas::{limited, over_quota};
+use crate::pinset::tally::counted_copies;
 
-/// A transfer reports at least this often. Concurrent transfers can exceed a quota by this much each.
-const STEP_BYTES: u64 = 8 << 20;
+/// A transfer reports at least this often.
+pub(super) const STEP_BYTES: u64 = 8 << 20;
 /// An upload that has not reported for this long has probably ended with its gateway.
 const SILENCE: Duration = Duration::from_secs(600);
 /// How long blocks without a pin are kept.
@@ -39,7 +30,7 @@ const MAX_UNFINISHED: usize = 10_000;
 /// Blocks that are stored within this time share one entry.
 const GRAIN: Duration = Duration::from_secs(60);
 
-const UNLIMITED: AllowanceReply = AllowanceReply { report_at_bytes: u64::MAX };
+pub(super) const UNLIMITED: AllowanceReply = AllowanceReply { report_at_bytes: u64::MAX };
 
 #[derive(Default)]
 pub struct Meter(Mutex<HashMap<String, Unpinned>>);
@@ -107,57 +98,8 @@ impl Unpinned {
     }
 }
 
-fn allowance(bytes: u64, left: u64, copies: u64) -> AllowanceReply {
+pub(super) fn allowance(bytes: u64, left: u64, copies: u64) -> AllowanceReply {
     AllowanceReply { report_at_bytes: bytes.saturating_add(STEP_BYTES.min(left / copies)) }
-}
-
-/// Restricts an allowance to the size limit of a followed name. Fails if `bytes` exceeds the limit already.
-fn within_limit(allowed: AllowanceReply, bytes: u64, limit: u64) -> Result<AllowanceReply> {
-    if bytes > limit {
-        return Err(Error::new(Code::OverQuota, format!("the content exceeds its limit of {}", size_text(limit))));
-    }
-    Ok(AllowanceReply { report_at_bytes: allowed.report_at_bytes.min(limit) })
-}
-
-/// How much less a user is charged for these pins when the owners leave that satisfy `is_leaving`.
-async fn freed(
-    cluster: &Cluster,
-    cids: Vec<CidBytes>,
-    user: &str,
-    is_leaving: impl Fn(&Request) -> bool,
-) -> Result<u64> {
-    if cids.is_empty() {
-        return Ok(0);
-    }
-    let pins = cluster.state.get_many(&cids).await.map_err(unreadable)?;
-    let object_users = cluster.state.object_users(pins.values().collect()).await.map_err(unreadable)?;
-    let storing = cluster.state.facts().peers.storing().count() as u64;
-    let freed = pins.values().map(|pin| freed_bytes(pin, user, &is_leaving, object_users.of(pin), storing));
-    Ok(freed.fold(0, u64::saturating_add))
-}
-
-/// Fails if the owner of a name cannot afford the version `cid`, which `name` has already. Its pin is admitted as the
-/// successor of an older version. That does not hold for a preview, or if the name is to keep more versions.
-pub async fn check_version(cluster: &Cluster, name: &Name, cid: &CidBytes) -> Result<()> {
-    let facts = cluster.state.facts();
-    let Some(quota) = limited(&facts.accounts, &name.owner).and_then(|user| user.quota_bytes) else { return Ok(()) };
-    let storing = facts.peers.storing().count() as u64;
-    let owner = holder(name).user;
-    let freed = freed(cluster, outgoing_of(name, cid), &name.owner, |request| request.owner.is(&owner)).await?;
-    let charged = charged_bytes(cluster.state.tallies().of(&Subject::User(name.owner.clone())), storing);
-
-    // A version of unknown size is metered while it is fetched.
-    let Some(pin) = cluster.state.get(cid).await.map_err(unreadable)? else { return Ok(()) };
-    let copies = Factors::new(name.replication_factor_min, name.replication_factor_max, cluster.config.factors)?.max;
-    let object_users = cluster.state.object_users(vec![&pin]).await.map_err(unreadable)?;
-    let present = charges(&pin, &Requests::without_labels(&pin), object_users.of(&pin)).remove(&name.owner);
-    let present = present.map_or(0, |own| charged_bytes(own.tally(&pin), storing));
-    let needed = known_size(&pin).unwrap_or(0).saturating_mul(counted_copies(copies, storing)).max(present);
-    let used = charged.saturating_sub(freed).saturating_sub(present);
-    if used.saturating_add(needed) > quota {
-        return Err(over_quota(&name.owner, quota, used, needed));
-    }
-    Ok(())
 }
 
 impl Meter {
@@ -165,19 +107,53 @@ impl Meter {
         self.0.lock().get_mut(user).map_or(0, Unpinned::bytes)
     }
 
+    pub(super) fn take_kept(&self, user: &str, bytes: u64) {
+        if let Some(unpinned) = self.0.lock().get_mut(user) {
+            unpinned.take_kept(bytes);
+        }
+    }
+
+    /// Stops counting an upload, because a reservation does from now on.
+    pub(super) fn forget(&self, upload: &Reservation) {
+        if let Some(unpinned) = self.0.lock().get_mut(&upload.owner) {
+            unpinned.running.remove(&upload.id);
+            unpinned.unfinished.remove(&upload.id);
+        }
+    }
+
+    /// Sends a change of a reservation in the form that a leader with 0.4.0 knows.
+    pub(super) async fn reserve(&self, cluster: &Cluster, call: &ReserveCall, origin: Origin) -> Result<ReserveReply> {
+        let Reservation { id, owner, name, key, .. } = call.upload.clone().unwrap_or_default();
+        let state = match call.step() {
+            Step::Renew => return Ok(ReserveReply::default()),
+            Step::Grow | Step::Pause => State::Running,
+            Step::End => State::Ended,
+            Step::EndUnpinned => State::Kept,
+        };
+        let report = UploadedCall {
+            user: owner,
+            upload: id,
+            bytes: call.sent_bytes,
+            copies: call.copies,
+            state: state.into(),
+            attempt: if key.is_empty() { 0 } else { call.attempt },
+            skipped_bytes: 0,
+            name,
+        };
+        let allowed_bytes = self.uploaded(cluster, report, origin).await?.report_at_bytes;
+        Ok(ReserveReply { allowed_bytes, has_ended: false })
+    }
+
     /// Reports the progress of an upload to the leader. Fails if its user has exceeded the quota.
     pub async fn uploaded(&self, cluster: &Cluster, report: UploadedCall, origin: Origin) -> Result<AllowanceReply> {
         let as_leader = |_term| async {
-            let facts = cluster.state.facts();
-            let owner = facts.names.get(&report.name).map(|name| holder(name).user).unwrap_or_default();
-            let versions = outgoing_versions(&facts.names, &owner, CidBytes::EMPTY);
-            let freed = freed(cluster, versions, &report.user, |request| request.owner.is(&owner)).await?;
-            self.uploaded_as_leader(cluster, &report, freed)
+            let pinned = charges::beside_version(cluster, &report.user, &report.name).await?;
+            self.uploaded_as_leader(cluster, &report, pinned)
         };
         cluster.at_leader(origin, &report, Retry::Never, as_leader).await
     }
 
-    fn uploaded_as_leader(&self, cluster: &Cluster, report: &UploadedCall, freed: u64) -> Result<AllowanceReply> {
+    fn uploaded_as_leader(&self, cluster: &Cluster, report: &UploadedCall, pinned: u64) -> Result<AllowanceReply> {
         let facts = cluster.state.facts();
         let mut users = self.0.lock();
         let Some(quota) = limited(&facts.accounts, &report.user).and_then(|user| user.quota_bytes) else {
@@ -193,8 +169,7 @@ impl Meter {
 
         let storing = facts.peers.storing().count() as u64;
         let copies = counted_copies(report.copies, storing);
-        let pinned = charged_bytes(cluster.state.tallies().of(&Subject::User(report.user.clone())), storing);
-        let used = pinned.saturating_sub(freed).saturating_add(unpinned.bytes());
+        let used = pinned.saturating_add(unpinned.bytes());
         let of_attempt = sent.entry(report.attempt).or_default();
         *of_attempt = report.bytes.max(*of_attempt);
         let needed = sent.values().copied().fold(0, u64::saturating_add).saturating_mul(copies);
@@ -227,82 +202,5 @@ impl Meter {
             }
         }
         Ok(allowance(report.bytes, left, copies))
-    }
-
-    /// The fetch may go on while at least one user of the pin can afford it.
-    pub async fn fetched(&self, cluster: &Cluster, report: FetchedCall, origin: Origin) -> Result<AllowanceReply> {
-        let as_leader = |term| self.fetched_as_leader(cluster, term, report.clone());
-        cluster.at_leader(origin, &report, Retry::Never, as_leader).await
-    }
-
-    async fn fetched_as_leader(&self, cluster: &Cluster, term: u64, report: FetchedCall) -> Result<AllowanceReply> {
-        let state = &cluster.state;
-        let pin = state.get(&report.cid).await.map_err(unreadable)?;
-        let Some(pin) = pin.filter(|pin| pin.metered && !pin.stored && known_size(pin).is_none()) else {
-            return Ok(UNLIMITED);
-        };
-        let object_users = state.object_users(vec![&pin]).await.map_err(unreadable)?;
-        let facts = state.facts();
-        let tallies = state.tallies();
-        let storing = facts.peers.storing().count() as u64;
-        let bytes = report.bytes.max(pin.size_bytes);
-        let growth = report.bytes.saturating_sub(pin.size_bytes);
-
-        let size_limit = if pin.objects == 0 { size_limit(&facts.names, &pin.owners) } else { None };
-        let mut verdict = None;
-        // The largest size that one of the users can afford.
-        let mut affordable = 0;
-        for (name, charge) in charges(&pin, &Requests::without_labels(&pin), object_users.of(&pin)) {
-            if charge.is_only_root {
-                continue;
-            }
-            if account(&facts.accounts, &name).is_none() && size_limit.is_none() {
-                let why = format!("quota exceeded: {name} has been removed, and gets no further content");
-                verdict.get_or_insert(Err(Error::new(Code::OverQuota, why)));
-                continue;
-            }
-            let copies = counted_copies(charge.copies, storing);
-            if let Some(unpinned) = self.0.lock().get_mut(&name) {
-                unpinned.take_kept(growth.saturating_mul(copies));
-            }
-            let quota = limited(&facts.accounts, &name).and_then(|user| user.quota_bytes).unwrap_or(u64::MAX);
-            let charged = charged_bytes(tallies.of(&Subject::User(name.clone())), storing);
-            let own_names = || pin.owners.iter().filter(|owner| payer(owner) == name);
-            let waiting = cluster.successions.predecessors(pin.cid());
-            let predecessors = freed(cluster, waiting, &name, |request| request.is_replaced_by(pin.cid())).await?;
-            let outgoing = own_names().flat_map(|owner| outgoing_versions(&facts.names, owner, pin.cid())).collect();
-            let versions =
-                freed(cluster, outgoing, &name, |request| pin.owners.iter().any(|owner| request.owner.is(owner)))
-                    .await?;
-            let staying = charged.saturating_sub(predecessors.max(versions));
-            let used = staying.saturating_sub(pin.size_bytes.saturating_mul(copies));
-            let needed = bytes.saturating_mul(copies);
-            affordable = (quota.saturating_sub(used) / copies).max(affordable);
-            match quota.checked_sub(used.saturating_add(needed)) {
-                Some(left) => verdict = Some(Ok(allowance(bytes, left, copies))),
-                None if verdict.is_none() => verdict = Some(Err(over_quota(&name, quota, used, needed))),
-                None => {}
-            }
-        }
-        let mut verdict = verdict.unwrap_or(Ok(UNLIMITED));
-        if let Some(limit) = size_limit {
-            verdict = verdict.and_then(|allowed| within_limit(allowed, bytes, limit));
-        }
-
-        // What a refused fetch has stored counts too, until its pin is removed. A pin protects no more than that, so it
-        // is limited like a transfer.
-        let measured = report.complete && verdict.is_ok();
-        if measured || growth > 0 {
-            let mark = Stored {
-                cid: report.cid,
-                expected_revision: pin.revision,
-                size_bytes: report.bytes.min(affordable.saturating_add(STEP_BYTES)),
-                measured,
-                unfinished: !measured,
-                root_bytes: None,
-            };
-            cluster.propose(term, Kind::MarkStored(MarkStored { pins: vec![mark] })).await?;
-        }
-        verdict
     }
 }

@@ -1,8 +1,12 @@
 //! Reports what takes up the space of the cluster, and keeps running transfers within the quotas of their users. The
 //! sums come from [`crate::pinset::tally`]. See docs/guides/peers.md#see-what-takes-up-the-space.
 
+pub mod charges;
+pub mod fetches;
 mod growth;
+pub mod ledger;
 pub mod meter;
+pub mod reserving;
 pub mod usage;
 
 use std::sync::Arc;

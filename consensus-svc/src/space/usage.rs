@@ -9,10 +9,11 @@ use super::growth::History;
 use super::meter::Meter;
 use crate::cluster::{Cluster, Leader, Origin};
 use crate::coordinator::quotas::limited;
+use crate::pinset::reservations;
 use crate::pinset::tally::{Subject, charged_bytes};
 use crate::repin::Repin;
 
-/// Only the leader knows the running uploads. Every peer knows the rest, so this also works without a leader.
+/// The leader has the newest numbers, but this also works without one.
 pub async fn report(cluster: &Cluster, repin: &Repin, meter: &Meter, request: UsageCall, origin: Origin) -> UsageReply {
     let leader = cluster.leadership.borrow().leader.clone();
     if origin == Origin::Own
@@ -40,7 +41,9 @@ async fn local_report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageR
     let user = |name: &String| {
         let tally = tallies.of(&Subject::User(name.clone()));
         let limits = limited(&facts.accounts, name);
-        let unpinned_bytes = meter.unpinned_bytes(name);
+        let has_quota = limits.is_some_and(|user| user.quota_bytes.is_some());
+        let reserved = if has_quota { reservations::sum(reservations::of_user(&facts.reservations, name)) } else { 0 };
+        let unpinned_bytes = reserved.saturating_add(meter.unpinned_bytes(name));
         UserUsage {
             name: name.clone(),
             pins: tally.pins,

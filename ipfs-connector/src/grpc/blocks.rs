@@ -56,8 +56,10 @@ impl Blocks for BlocksService {
             }
             Err(error) => {
                 metrics::gauge!("cluster_blocks_put_errors").increment(1.0);
-                self.0.health.report_failure(&error);
-                Err(ConnectorError::from(error).into())
+                if let ConnectorError::Node(error) = &error {
+                    self.0.health.report_failure(error);
+                }
+                Err(error.into())
             }
         }
     }
@@ -80,10 +82,13 @@ impl Blocks for BlocksService {
     }
 
     async fn pinned(&self, request: Request<PinnedCall>) -> Result<Response<PinnedReply>, Status> {
-        let PinnedCall { cids, index, lease, upload } = request.into_inner();
+        let PinnedCall { cids, index, lease, upload, is_refused } = request.into_inner();
         if cids.len() > MAX_PINNED {
             let why = format!("pinned: {} CIDs given, at most {MAX_PINNED} allowed", cids.len());
             return Err(ConnectorError::Invalid(why).into());
+        }
+        if is_refused {
+            self.0.uploads.refused(lease, !cids.is_empty());
         }
         self.0.uploads.pinned(cids, index, lease).await;
         self.0.uploads.end(&upload).await.map_err(ConnectorError::from)?;

@@ -22,8 +22,7 @@ use super::{Shared, directory, put};
 use crate::node::{GcEvent, NodeError, Result, Roots};
 
 const KEEP_PATH: &str = "/.pinfold-keep";
-/// Number of roots that one directory links to. Each directory also links to the previous one.
-const ROOTS_PER_DIRECTORY: usize = 2000;
+
 /// Maximum time that a collection waits for running uploads.
 const UPLOADS_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum time that an upload waits for a collection. It is longer than [`UPLOADS_DEADLINE`], and shorter than the time
@@ -136,7 +135,7 @@ async fn collect_alone(
 /// Links [`KEEP_PATH`] to the roots. Returns false if there are none.
 async fn link(shared: &Shared, keep: Roots) -> Result<bool> {
     let deadline = shared.config.request_timeout;
-    let mut groups = keep.chunks(ROOTS_PER_DIRECTORY);
+    let mut groups = keep.chunks(directory::MAX_ENTRIES);
     let mut previous: Option<Cid> = None;
     while let Some(group) = groups.next().await {
         let mut roots = group.into_iter().collect::<Result<Vec<Cid>>>()?;

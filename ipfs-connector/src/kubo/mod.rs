@@ -8,7 +8,7 @@
 
 mod circuit_breaker;
 mod classify;
-mod directory;
+pub(crate) mod directory;
 mod forward;
 mod gateway;
 mod gc;

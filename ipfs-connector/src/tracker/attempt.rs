@@ -96,8 +96,8 @@ async fn carry_out(worker: Arc<Worker>, start: Start, stopped: oneshot::Receiver
 
 /// Fails if the quota has stopped the pin.
 async fn pin(worker: &Worker, item: &Item, cid: Cid, fetched: &mut Fetched) -> Result<Outcome, Outcome> {
-    let is_metered = types::Pin::decode(item.pin.as_slice()).is_ok_and(|pin| pin.metered);
-    let mut meter = is_metered.then(|| Meter::new(worker.consensus.clone(), cid));
+    let is_metered = types::Pin::decode(item.pin.as_slice()).is_ok_and(|pin| pin.metered) && !item.keeps_only_root();
+    let mut meter = is_metered.then(|| Meter::new(worker.consensus.clone(), cid, worker.unreported.clone()));
     if let Some(meter) = &mut meter {
         meter.report(0, false).await?;
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pinfold_common::model::requests::has_both_modes;
 use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::model::viewer::has_several_labels;
 use pinfold_common::time::Timestamp;
@@ -44,6 +45,9 @@ pub fn stored_statuses(filter: Filter) -> u32 {
 
 /// Returns the status that users see. It also shows whether an attempt is running.
 pub fn status(item: &Item, running: Option<&Attempt>) -> TrackerStatus {
+    if item.keeps_only_root() {
+        return TrackerStatus::Remote;
+    }
     match running.map(|running| running.operation) {
         Some(Operation::Pin) if item.pending == Some(Operation::Pin) => TrackerStatus::Pinning,
         Some(Operation::Unpin) if item.pending == Some(Operation::Unpin) && item.assignment == Assignment::Removed => {
@@ -58,6 +62,8 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
     // If the stored pin cannot be decoded, the name is left empty.
     let pin = types::Pin::decode(item.pin.as_slice()).unwrap_or_default();
     let is_labelled_per_user = has_several_labels(&pin);
+    let fetched_blocks = running.as_ref().map_or(0, |running| running.fetched.blocks).max(item.fetched.blocks);
+    let has_root = has_both_modes(&pin).then(|| item.is_complete() || fetched_blocks > 0);
     let options = pin.options.unwrap_or_default();
     let created = pin.timestamp.unwrap_or_default();
     let mut info = PinInfo {
@@ -78,6 +84,8 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
         bytes: item.fetched.bytes,
         last_block: item.fetched.last_block_ms.map(time),
         name: options.name,
+        file_name: pin.file_name,
+        has_root,
         owner_options: if is_labelled_per_user { pin.owner_options } else { Vec::new() },
         allocations: pin.allocations,
         origins: options.origins,

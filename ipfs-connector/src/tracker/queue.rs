@@ -187,6 +187,7 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
         sizes,
         consensus,
         repair_rate,
+        unreported: Default::default(),
         messages: sender,
         shutdown,
     };

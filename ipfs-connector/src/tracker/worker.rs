@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::transport::Channel;
 
 use super::causes::Causes;
+use super::meter::Unreported;
 use super::pin_list_cache::PinListCache;
 use super::repair_attempts::RepairAttempts;
 use super::running::RunningAttempts;
@@ -51,6 +52,7 @@ pub struct Worker {
     /// The connection to this peer's consensus-svc.
     pub consensus: Channel,
     pub repair_rate: ByteRate,
+    pub unreported: Unreported,
     pub messages: mpsc::Sender<Message>,
     pub shutdown: Shutdown,
 }

@@ -49,6 +49,11 @@ impl Node {
         Node { key: Key::of(cid), codec }
     }
 
+    /// The same block, read as if it had no links.
+    pub fn without_links(&self) -> Node {
+        Node { key: self.key.clone(), codec: LEAF_CODEC }
+    }
+
     /// Returns a CID for the node with this ID and hash.
     pub fn cid(id: i64, hash: Vec<u8>) -> Option<Cid> {
         let codec = CODECS[(id % NODES_PER_BLOCK) as usize];

@@ -61,7 +61,7 @@ pub use config::EmbeddedConfig;
 pub use error::{NodeError, Result};
 pub use gc::Goal;
 pub use ipfs_blockstore::PinState;
-pub use ipfs_blockstore::store::{Neighbours, Reader, Remainder, Rescued};
+pub use ipfs_blockstore::store::{Finished, Holding, Neighbours, Reader, Remainder, Rescued, ReservedUpload};
 pub use reader::{NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;

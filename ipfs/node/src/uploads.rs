@@ -3,7 +3,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use ipfs_blockstore::store::{Finished, Holding, ReservedUpload};
 use ipfs_blockstore::store::{Holders, Presence, QUICK_LINKS, Reader, TempPin};
+use ipfs_unixfs::{MAX_UPLOAD_ROOTS, codec};
 use ipfs_unixfs::{Verified, inline_data, stored_links};
 use pinfold_base::Cid;
 
@@ -42,9 +44,32 @@ impl EmbeddedNode {
         self.0.store.has_upload(key)
     }
 
-    /// Begins or continues an upload.
-    pub async fn upload(&self, key: &[u8]) -> Result<Upload> {
-        Ok(Upload { node: self.clone(), temp_pin: self.0.store.upload(key).await? })
+    /// Begins or continues an upload. See [`ReservedUpload`] for `reservation`.
+    pub async fn upload(&self, key: &[u8], reservation: Option<u64>, holding: Holding) -> Result<Upload> {
+        let temp_pin = self.0.store.upload(key, reservation).await?;
+        temp_pin.set_holding(holding);
+        Ok(Upload { node: self.clone(), temp_pin })
+    }
+
+    /// Begins an upload that cannot be continued.
+    pub fn single_upload(&self, holding: Holding) -> Upload {
+        let temp_pin = self.0.store.temp_pin();
+        temp_pin.set_holding(holding);
+        Upload { node: self.clone(), temp_pin }
+    }
+
+    pub fn reserved_uploads(&self) -> Vec<ReservedUpload> {
+        self.0.store.reserved_uploads()
+    }
+
+    /// The blocks of a finished upload become garbage, as they would after an hour.
+    pub fn expire(&self, upload: Finished) {
+        self.0.store.expire(upload);
+    }
+
+    /// The blocks of a finished upload become garbage that nobody wants back.
+    pub fn abandon(&self, upload: Finished) {
+        self.0.store.abandon(upload);
     }
 
     pub async fn end_upload(&self, key: &[u8]) -> Result<()> {
@@ -82,21 +107,35 @@ impl Upload {
         self.node.put_under(&self.temp_pin, blocks).await
     }
 
-    /// Holds the DAGs below these roots as the temporary pin of a finished upload does.
-    pub async fn hand_over(&self, roots: &[Cid]) -> Result<()> {
-        let store = &self.node.0.store;
-        let temp_pin = store.temp_pin();
-        store.hold(&temp_pin, roots).await?;
-        store.finish(&temp_pin);
-        Ok(())
+    /// Returns an upload that holds the whole DAGs below these roots, and that cannot be continued.
+    pub async fn with_dags(&self, roots: &[Cid]) -> Result<Upload> {
+        let dags = self.node.single_upload(Holding::Dags);
+        self.node.0.store.hold(&dags.temp_pin, roots).await?;
+        Ok(dags)
     }
 
-    /// Returns for each block of `holders` whether this upload or one of these pins holds it.
-    pub fn may_skip(&self, holders: &Holders, pins: &HashSet<Cid>) -> Vec<bool> {
-        holders.held_by(pins, Some(&self.temp_pin))
+    /// Returns the roots of what this upload holds, in the form of the `known` CIDs if they are among them.
+    pub async fn tops(&self, known: &[Cid]) -> Result<Vec<Cid>> {
+        Ok(self.node.0.store.tops(&self.temp_pin, known, MAX_UPLOAD_ROOTS as u32).await?)
     }
 
-    /// Hashes these blocks, and holds the intact ones. Returns their sizes.
+    /// Lets an upload that cannot be continued hold its blocks until they are pinned, or for an hour.
+    pub fn finish(self) -> Finished {
+        self.node.0.store.finish(&self.temp_pin)
+    }
+
+    /// Returns for each block whether this upload or one of these pins holds it. `holders` are those of the blocks.
+    pub async fn may_skip(&self, cids: &[Cid], holders: &Holders, pins: &HashSet<Cid>) -> Result<Vec<bool>> {
+        let with_links = holders.held_by(pins, Some(&self.temp_pin));
+        if self.temp_pin.holding() == Holding::Dags {
+            return Ok(with_links);
+        }
+        let raw: Vec<Cid> = cids.iter().map(|cid| Cid::new_v1(codec::RAW, *cid.hash())).collect();
+        let without_links = self.node.holders(&raw).await?.held_by(&HashSet::new(), Some(&self.temp_pin));
+        Ok(with_links.into_iter().zip(without_links).map(|(one, other)| one || other).collect())
+    }
+
+    /// Hashes these blocks, and returns the sizes of the intact ones. It holds them unless it has [`Holding::OwnBlocks`].
     pub async fn vouch(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
         let store = &self.node.0.store;
         self.node.0.set_busy();
@@ -119,14 +158,18 @@ impl Upload {
                 intact.push(block);
             }
             if !intact.is_empty() && (left.is_empty() || intact_bytes >= VOUCHED_BYTES) {
-                store.vouch(std::mem::take(&mut intact), &self.temp_pin).await?;
+                match self.temp_pin.holding() {
+                    Holding::Dags => store.vouch(std::mem::take(&mut intact), &self.temp_pin).await?,
+                    Holding::OwnBlocks => store.confirm(std::mem::take(&mut intact)).await?.on_disk().await?,
+                }
                 intact_bytes = 0;
             }
         }
         Ok(sizes)
     }
 
-    /// Holds those of these DAGs that are complete parts of one of these pins, without reading them. Returns which.
+    /// Returns which of these DAGs are complete parts of one of these pins, without reading them. It holds them unless it
+    /// has [`Holding::OwnBlocks`].
     pub async fn rely_on(&self, roots: &[Cid], holders: &Holders, pins: &HashSet<Cid>) -> Result<Vec<bool>> {
         let store = &self.node.0.store;
         let presence = store.presence(roots).await?;
@@ -138,7 +181,9 @@ impl Upload {
                 held.push(*root);
             }
         }
-        store.hold(&self.temp_pin, &held).await?;
+        if self.temp_pin.holding() == Holding::Dags {
+            store.hold(&self.temp_pin, &held).await?;
+        }
         Ok(is_held)
     }
 }

@@ -235,7 +235,9 @@ impl pins_server::Pins for PinsApi {
     }
 
     async fn named(&self, request: Request<api::NamedRequest>) -> Result<Response<api::NamedReply>, Status> {
-        Ok(Response::new(api::NamedReply { pins: self.0.named(&user_of(&request)?, &request.get_ref().name).await? }))
+        let user = user_of(&request)?;
+        let pins = self.0.named(&user, &request.get_ref().name).await?;
+        Ok(Response::new(api::NamedReply { pins, user: user.name().to_owned() }))
     }
 
     async fn watch(&self, request: Request<api::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {

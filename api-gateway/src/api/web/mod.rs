@@ -228,6 +228,7 @@ impl Web {
             Action::Rebalance => peers::rebalance(self, visitor, &form).await,
             Action::Repairs => activity::change_repairs(self, visitor, &form).await,
             Action::Approve => activity::approve(self, visitor, &form).await,
+            Action::CancelUpload { id } => usage::cancel_upload(self, visitor, id).await,
             Action::AddUser => access::add_user(self, visitor, head, &form).await,
             Action::ChangeOwnPassword => access::change_own_password(self, visitor, head, &form).await,
             Action::SetPassword { name } => access::set_password(self, visitor, name, &form).await,

@@ -5,15 +5,24 @@ use pinfold_common::Result;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::phrases::{count, forecast, user_name};
 use pinfold_common::model::pin::label;
+use pinfold_common::model::reservation::{self, State};
 use pinfold_common::size::{number_text, size_text};
+use pinfold_common::time::Timestamp;
+use pinfold_proto::Permission;
+use pinfold_proto::types::Reservation;
 use pinfold_proto::types::{PeerUsage, Pin, UserUsage};
 
+use super::controls::button_for;
 use super::controls::{Tone, bar, percent, tag};
 use super::layout::{Content, Pace, Section};
 use super::pins::search::Search;
+use super::respond::{Answer, redirect};
+use super::text::time;
 use super::text::{sentence, short, size};
 use super::visitor::Visitor;
 use super::{ROOT, Web};
+
+const UPLOADS_DEADLINE: std::time::Duration = std::time::Duration::from_secs(1);
 
 pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     let mut usage = web.operations.usage(&visitor.user).await?;
@@ -22,6 +31,9 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     let own_quota = usage.users.first().and_then(|user| user.quota_bytes).filter(|_| visitor.is_tenant());
     let most = usage.users.first().map_or(0, |user| user.charged_bytes).max(own_quota.unwrap_or(0));
     let largest = usage.largest.first().map_or(0, |pin| pin.size_bytes);
+    // The rest of the page needs no leader.
+    let uploads = tokio::time::timeout(UPLOADS_DEADLINE, web.operations.unfinished_uploads(&visitor.user)).await;
+    let uploads = uploads.ok().and_then(Result::ok).unwrap_or_default();
     let markup = html! {
         h1 { (size(usage.content_bytes)) " in " (count(usage.pins, "pin")) }
         p.lead { (size(usage.copy_bytes)) " with all copies. " @if !visitor.is_tenant() { (sentence(&forecast(usage.growth))) } }
@@ -31,6 +43,9 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
         }
         @if !usage.users.is_empty() {
             (chart("Users", "With all copies", html! { @for user in &usage.users { (user_row(user, most)) } }))
+        }
+        @if !uploads.is_empty() {
+            (chart("Unfinished uploads", "Reserved", html! { @for upload in &uploads { (upload_row(visitor, upload)) } }))
         }
         @if !usage.largest.is_empty() {
             (chart("Largest pins", "Size", html! { @for pin in &usage.largest { (pin_row(pin, largest)) } }))
@@ -91,6 +106,32 @@ fn user_row(user: &UserUsage, most: u64) -> Markup {
     };
     let limit = user.max_pins.map(|most| format!(" of {}", number_text(most))).unwrap_or_default();
     row(name, measure, &format!("{}{limit}", count(user.pins, "pin")))
+}
+
+fn upload_row(visitor: &Visitor, upload: &Reservation) -> Markup {
+    let now = Timestamp::now();
+    let state = State::of(upload, now.seconds);
+    let label = reservation::label(upload);
+    let cancel = format!("{ROOT}space/uploads/{}/cancel", reservation::id_text(upload.id));
+    let measure = html! {
+        div.actions {
+            (size(reservation::charged_bytes(upload)))
+            (tag(if state == State::Interrupted { Tone::Warning } else { Tone::Plain }, state.name()))
+            @if visitor.may(Permission::Pin) { (button_for(visitor, &cancel, "Cancel", label, "", &[])) }
+        }
+    };
+    html! {
+        tr {
+            th scope="row" { (label) }
+            td { (measure) }
+            td.number.wide { (user_name(&upload.owner)) ", began " (time(Timestamp::from_seconds(upload.started_seconds), now)) }
+        }
+    }
+}
+
+pub async fn cancel_upload(web: &Web, visitor: &Visitor, id: &str) -> Result<Answer> {
+    web.operations.cancel_upload(&visitor.user, reservation::parse_id(id)?).await?;
+    Ok(redirect(&format!("{ROOT}space?done=cancelled")))
 }
 
 fn pin_row(pin: &Pin, largest: u64) -> Markup {

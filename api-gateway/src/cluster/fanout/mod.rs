@@ -102,6 +102,7 @@ pub fn tracker_entry(peer: &PeerId, info: &types::PinInfo, directory: &Directory
         last_block: info.last_block,
         verified: info.verified,
         announced: info.announced,
+        has_root: info.has_root,
         ..status_entry(peer, status, Timestamp::now(), directory)
     }
 }
@@ -117,6 +118,7 @@ pub fn item_of_pin(pin: &types::Pin, peers: Vec<api::PeerStatus>) -> api::Global
     api::GlobalPinInfo {
         cid: pin.cid.clone(),
         name: options.name,
+        file_name: pin.file_name.clone(),
         allocations: pin.allocations.clone(),
         origins: options.origins,
         created: pin.timestamp,
@@ -139,6 +141,7 @@ fn item_of_info(info: &types::PinInfo, viewer: &Viewer, peers: Vec<api::PeerStat
         options: Some(options),
         allocations: info.allocations.clone(),
         timestamp: info.created,
+        file_name: info.file_name.clone(),
         owners: requests.iter().filter(|request| !request.for_objects).map(|request| request.user.clone()).collect(),
         objects: requests.iter().map(|request| request.objects).sum(),
         owner_options: requests.clone(),

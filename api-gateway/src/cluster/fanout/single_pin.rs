@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pinfold_common::model::peerset::PeerInfo;
+use pinfold_common::model::requests::has_root_everywhere;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::rpc::channel::{call, traced};
 use pinfold_common::time::Timestamp;
@@ -185,7 +186,7 @@ where
     let members = storing(&cluster.view(), cluster.own, Scope::AllPeers);
     let requests = members.iter().map(|peer| {
         let is_holder = is_holder(&pin, &peer.peer_id.to_bytes());
-        let request = (is_holder || asked == Asked::Everyone).then(|| request(peer));
+        let request = (is_holder || asked == Asked::Everyone || has_root_everywhere(&pin)).then(|| request(peer));
         async move {
             match request {
                 Some(request) => Some(request.await).filter(|answer| is_holder || answer.is_ok()),

@@ -1,5 +1,5 @@
-//! Continues the link of an imported key. Its list may be the only record of an archive, so the name first points to that
-//! list. The cluster writes its own only when this would have every pin of the old one.
+//! Continues the link of an imported key or a restored share. Its list may be the only record of an archive, so the name
+//! first points to that list. The cluster writes its own only when this would have every pin of the old one.
 
 use futures::TryStreamExt as _;
 use pinfold_common::content_address::to_cid;
@@ -43,11 +43,11 @@ async fn examine(operations: &Operations, name: &Name, all: &[Name], report: &mu
         FETCHING.clone_into(&mut report.problem);
         return Ok(());
     }
-    if name.versions.is_empty()
-        && let Some(list) = list_of_link(operations, name).await?
-    {
-        report.list = list;
-        FETCHING.clone_into(&mut report.problem);
+    if name.versions.is_empty() {
+        // Mirrors that cannot be reached now would drop what the new list lacks.
+        let list = list_of_link(operations, name).await?;
+        if list.is_some() { FETCHING } else { "no list has been found for it" }.clone_into(&mut report.problem);
+        report.list = list.unwrap_or_default();
         return Ok(());
     }
 
@@ -60,12 +60,6 @@ async fn examine(operations: &Operations, name: &Name, all: &[Name], report: &mu
         }
     }
     shared.sort_unstable();
-    if name.versions.is_empty() {
-        if shared.is_empty() {
-            "no list has been found for it, and the new one would be empty".clone_into(&mut report.problem);
-        }
-        return Ok(());
-    }
 
     let (_, mut entries) = read_list(operations, current(name)).await?;
     let mut lacking: u64 = 0;

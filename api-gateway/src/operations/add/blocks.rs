@@ -50,6 +50,7 @@ impl Operations {
             Some(publish) => {
                 let mut params = self.version_params(user, publish).await?;
                 params.placing.expected_bytes = asked.placing.expected_bytes;
+                params.description = asked.description;
                 params
             }
             None => AddParams { request_key: user.own_key(asked.request_key.clone()), ..asked },

@@ -12,6 +12,7 @@ mod offered;
 mod params;
 mod pinning;
 mod placement;
+mod reservation;
 mod silence;
 mod sink;
 mod target;
@@ -42,9 +43,11 @@ pub use params::{AddParams, Format, Placing, Reports, Shape, WithoutRoots};
 pub use target::{Allocation, Pinned, Target};
 pub use tree::clean_name;
 
+use self::reservation::Unreserved;
 use self::silence::Silences;
 use self::upload::{Dag, Upload};
 use super::{Operations, audit, privacy};
+use crate::auth::Accounts;
 use crate::auth::User;
 use crate::cluster::Cluster;
 
@@ -101,6 +104,15 @@ pub struct Done {
     pub failed: Vec<(PeerId, String)>,
     /// What the CAR files have contained. Zero for other uploads.
     pub car: CarStats,
+    /// Empty unless `reports_change` is set.
+    pub change: Change,
+}
+
+/// What the user asks for of the root after an upload, and before it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Change {
+    pub request: Option<types::OwnerOptions>,
+    pub earlier_request: Option<types::OwnerOptions>,
 }
 
 /// The number and the total size of blocks, including repeated ones.
@@ -122,9 +134,17 @@ pub struct AddContext {
     /// The user who owns the pins; `None` without authentication.
     pub requester: Option<types::Requester>,
     pub budget: Budget,
+    /// Knows who has a quota. `None` for the uploads of the cluster itself.
+    pub accounts: Option<Arc<Accounts>>,
+    pub unreserved: Unreserved,
 }
 
 impl AddContext {
+    fn has_quota(&self, user: &str) -> bool {
+        let Some(directory) = self.accounts.as_ref().and_then(|accounts| accounts.current()) else { return false };
+        directory.accounts.users.iter().any(|account| account.name == user && account.quota_bytes.is_some())
+    }
+
     pub fn new(cluster: Arc<Cluster>) -> AddContext {
         let own = cluster.own;
         AddContext::with_target(cluster, own)
@@ -139,6 +159,8 @@ impl AddContext {
             silences: Silences::default(),
             requester: None,
             budget,
+            accounts: None,
+            unreserved: Unreserved::default(),
         }
     }
 

@@ -10,6 +10,7 @@ use pinfold_common::model::names::payer;
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::api::{Offer, Wanted};
 use pinfold_proto::connector::OfferCall;
+use pinfold_proto::connector::UploadTerms;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -66,7 +67,7 @@ pub async fn receive(
                 part = parts.try_next(), if answering.len() < PARALLEL_OFFERS => match part? {
                     Some(Part::Offer(offer)) => {
                         let peers = if takes_offers { upload.destinations() } else { Vec::new() };
-                        let asking = Asking::new(context, params, upload.min_destinations(), offer)?;
+                        let asking = Asking::new(context, params, upload.min_destinations(), upload.terms_for_peers(), offer)?;
                         answering.push_back(AbortOnDropHandle::new(tokio::spawn(asking.run(peers))));
                     }
                     Some(Part::Blocks(mut blocks)) => upload.put_all(&mut blocks).await?,
@@ -82,7 +83,7 @@ pub async fn receive(
             upload.name_roots(roots.iter().cloned().collect::<HashMap<_, _>>());
             upload.finish(roots.into_iter().map(|(root, _)| root).collect(), Dag::ToBeChecked).await
         }
-        Err(error) if matches!(error.code, Code::OverQuota | Code::StorageFull) => {
+        Err(error) if matches!(error.code, Code::OverQuota | Code::StorageFull) || upload.is_cancelled() => {
             upload.discard().await;
             Err(error)
         }
@@ -105,7 +106,13 @@ struct Asking {
 }
 
 impl Asking {
-    fn new(context: &AddContext, params: &AddParams, min_answers: usize, offer: Offer) -> Result<Asking> {
+    fn new(
+        context: &AddContext,
+        params: &AddParams,
+        min_answers: usize,
+        terms: Option<UploadTerms>,
+        offer: Offer,
+    ) -> Result<Asking> {
         if offer.blocks.len() + offer.subtrees.len() > MAX_OFFERED {
             return Err(Error::invalid(format!("offer: at most {MAX_OFFERED} CIDs are allowed")));
         }
@@ -118,6 +125,7 @@ impl Asking {
             user: restricted.map(|requester| payer(&requester.user).to_owned()),
             blocks: offer.blocks,
             subtrees: offer.subtrees,
+            terms,
         };
         Ok(Asking {
             target: context.target.clone(),

@@ -61,6 +61,12 @@ pub struct AddParams {
     pub upload_key: Vec<u8>,
     /// For a restore: the pins of the roots, as they are in the backup.
     pub saved: Arc<BTreeMap<Cid, Pin>>,
+    /// For a restore: pins that exist get the saved requests that they lack.
+    pub merges: bool,
+    /// What is uploaded, for the list of unfinished uploads.
+    pub description: String,
+    /// Find out what the upload changes of an earlier request.
+    pub reports_change: bool,
     /// For a version of a name: the owner of the pin, in place of the user.
     pub holder: Option<Requester>,
 }
@@ -137,7 +143,7 @@ const MAX_RESTORED_PINS: usize = 1000;
 
 impl AddParams {
     /// For pins from a backup, which all have the same replication factors. `peers` are preferred.
-    pub fn for_restore(pins: Vec<Pin>, peers: Vec<PeerId>, expected_bytes: u64) -> Result<AddParams> {
+    pub fn for_restore(pins: Vec<Pin>, peers: Vec<PeerId>, expected_bytes: u64, merges: bool) -> Result<AddParams> {
         if !(1..=MAX_RESTORED_PINS).contains(&pins.len()) {
             return Err(Error::invalid(format!("pins: the first message must have 1 to {MAX_RESTORED_PINS}")));
         }
@@ -151,6 +157,8 @@ impl AddParams {
             },
             placing: Placing { user_allocations: peers, expected_bytes, ..Placing::default() },
             saved: Arc::new(saved.collect::<Result<_>>()?),
+            merges,
+            description: "restore from a backup".to_owned(),
             ..AddParams::default()
         })
     }

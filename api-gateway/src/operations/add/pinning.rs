@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use futures::stream::{self, FuturesUnordered, StreamExt as _, TryStreamExt as _};
+use futures::stream::{self, FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
+use pinfold_common::Code;
 
 use pinfold_common::model::pin::{Pin, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
@@ -18,6 +20,9 @@ const PARALLEL_PINS: usize = 32;
 /// Maximum number of roots in one report to a connector.
 const ROOTS_PER_REPORT: usize = 1000;
 
+/// The errors after which it is certain that a root is not pinned, and that the same request would fail again.
+const REFUSALS: [Code; 4] = [Code::OverQuota, Code::Rejected, Code::InvalidArgument, Code::PermissionDenied];
+
 pub(super) struct Pinning<'a> {
     pub target: &'a dyn Target,
     /// Returns the request for a root.
@@ -30,6 +35,17 @@ pub(super) struct Pinning<'a> {
     pub receivers: &'a [Receiver],
     /// Number of peers that must keep the content.
     pub min_copies: usize,
+    pub committed: Mutex<Committed>,
+}
+
+/// What has reached the pinset so far, even if its copies are not confirmed.
+#[derive(Default)]
+pub(super) struct Committed {
+    roots: Vec<Vec<u8>>,
+    index: u64,
+    has_failed: bool,
+    /// Whether a further root may be pinned.
+    is_uncertain: bool,
 }
 
 /// The result of pinning all roots.
@@ -57,12 +73,27 @@ struct Results {
 impl Pinning<'_> {
     /// `others` are the roots before `last`.
     pub async fn run(&self, others: &[Cid], last: Cid) -> Result<Outcome> {
-        let mut results = Results::default();
-        let pins = stream::iter(others.to_vec()).map(|root| self.pin(root, Vec::new()));
-        let mut pins = pins.buffer_unordered(PARALLEL_PINS);
-        while let Some((pinned, failures)) = pins.try_next().await? {
-            self.record(&mut results, &pinned, failures);
+        let outcome = self.pin_all(others, last).await;
+        let Committed { roots, index, has_failed, is_uncertain } = std::mem::take(&mut *self.committed.lock());
+        if has_failed && !is_uncertain {
+            join_all(self.receivers.iter().map(|receiver| self.report_refusal(receiver, &roots, index))).await;
         }
+        outcome
+    }
+
+    async fn pin_all(&self, others: &[Cid], last: Cid) -> Result<Outcome> {
+        let mut results = Results::default();
+        let roots = stream::iter(others.to_vec()).take_while(|_| std::future::ready(!self.committed.lock().has_failed));
+        let mut pins = roots.map(|root| self.pin(root, Vec::new())).buffer_unordered(PARALLEL_PINS);
+        // The requests that are on their way must end, because the receivers need to know what is pinned.
+        let mut first_error = None;
+        while let Some(result) = pins.next().await {
+            match result {
+                Ok((pinned, failures)) => self.record(&mut results, &pinned, failures),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        first_error.map_or(Ok(()), Err)?;
         let (pinned, failures) = self.pin(last, self.request_key.clone()).await?;
         self.record(&mut results, &pinned, failures);
 
@@ -97,9 +128,34 @@ impl Pinning<'_> {
         if pin.options.is_everywhere() { self.target.members() } else { pin.allocations.clone() }
     }
 
+    async fn commit(&self, root: Cid, request_key: Vec<u8>) -> Result<Pinned> {
+        let pinned = self.target.pin((self.request)(root), request_key).await;
+        let mut committed = self.committed.lock();
+        match &pinned {
+            Ok(pinned) => {
+                committed.roots.push(root.to_bytes());
+                committed.index = committed.index.max(pinned.index);
+            }
+            Err(error) => {
+                committed.has_failed = true;
+                committed.is_uncertain |= !REFUSALS.contains(&error.code);
+            }
+        }
+        pinned
+    }
+
+    /// Tells a receiver that only these roots are pinned. If that fails, its lease expires.
+    async fn report_refusal(&self, receiver: &Receiver, roots: &[Vec<u8>], index: u64) {
+        let cids = roots.iter().take(ROOTS_PER_REPORT).cloned().collect();
+        let report = PinnedCall { cids, index, lease: receiver.lease, upload: Vec::new(), is_refused: true };
+        if let Err(error) = self.target.report_pinned(receiver.peer, report).await {
+            tracing::debug!(peer = %receiver.peer, %error, "cannot report that an upload is refused");
+        }
+    }
+
     /// Pins one root, and returns the receivers that may have lost its blocks. Fails if too few copies are safe.
     async fn pin(&self, root: Cid, request_key: Vec<u8>) -> Result<(Pinned, Vec<(PeerId, Error)>)> {
-        let pinned = self.target.pin((self.request)(root), request_key).await?;
+        let pinned = self.commit(root, request_key).await?;
         let Pinned { pin, index, departing } = &pinned;
         let confirm = |peer: PeerId| async move {
             wait_until_pinned(self.target, peer, &root, *index).await.map_err(|error| (peer, error))
@@ -140,7 +196,8 @@ impl Pinning<'_> {
     /// Tells a peer that the roots are pinned. If that fails, its lease expires, and its pins wait for their next attempt.
     async fn report(&self, peer: PeerId, roots: &[Vec<u8>], index: u64, lease: u64) {
         for cids in roots.chunks(ROOTS_PER_REPORT) {
-            let report = PinnedCall { cids: cids.to_vec(), index, lease, upload: self.upload_key.to_vec() };
+            let report =
+                PinnedCall { cids: cids.to_vec(), index, lease, upload: self.upload_key.to_vec(), is_refused: false };
             if let Err(error) = self.target.report_pinned(peer, report).await {
                 tracing::debug!(%peer, %error, "cannot report that an upload is pinned");
                 return;

@@ -18,6 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::AddContext;
 use super::memory::Budget;
+use super::reservation::Stop;
 use super::silence::Silences;
 
 /// Total size of the blocks at which a batch is sent. Larger batches would be slower, because their messages are copied
@@ -90,9 +91,15 @@ struct Destination {
 }
 
 impl Sink {
-    /// `key` is empty unless the destinations are to keep the upload after an interruption.
-    pub fn open(context: &AddContext, peers: &[PeerId], min_destinations: usize, key: &[u8]) -> Sink {
-        let destinations = peers.iter().map(|peer| Destination::open(context, *peer, key)).collect();
+    /// `first` has the key and the terms of the upload, if there are any. The streams end when `stop` gets an error.
+    pub fn open(
+        context: &AddContext,
+        peers: &[PeerId],
+        min_destinations: usize,
+        first: &connector::PutBlocks,
+        stop: &Stop,
+    ) -> Sink {
+        let destinations = peers.iter().map(|peer| Destination::open(context, *peer, first, stop.clone())).collect();
         Sink {
             destinations,
             failed: Vec::new(),
@@ -212,7 +219,8 @@ impl Sink {
     }
 
     /// Sends the remaining blocks and the roots, and waits until all destinations have stored everything or failed.
-    pub async fn finish(mut self, roots: &[Cid], ending: Ending) -> Result<Stored> {
+    /// `last` says how the upload ends.
+    pub async fn finish(mut self, roots: &[Cid], last: connector::PutBlocks) -> Result<Stored> {
         self.flush().await?;
         // Without roots, the destinations take the last block.
         if roots != self.last.as_slice() {
@@ -221,8 +229,8 @@ impl Sink {
                 self.send(connector::PutBlocks { roots, ..Default::default() }).await?;
             }
         }
-        if ending != Ending::Unchecked {
-            self.send(connector::PutBlocks { ending: ending.into(), ..Default::default() }).await?;
+        if last != connector::PutBlocks::default() {
+            self.send(last).await?;
         }
         let sent_blocks = self.sent_blocks;
         let replies = self.with_each(|destination| destination.finish(sent_blocks)).await;
@@ -274,14 +282,20 @@ pub(super) fn reasons(failed: &[(PeerId, Error)]) -> Error {
 }
 
 impl Destination {
-    fn open(context: &AddContext, peer: PeerId, key: &[u8]) -> Destination {
+    fn open(context: &AddContext, peer: PeerId, first: &connector::PutBlocks, mut stop: Stop) -> Destination {
         let (queue, batches) = mpsc::channel(QUEUE_BATCHES);
-        if !key.is_empty() {
+        if *first != connector::PutBlocks::default() {
             // The queue is empty.
-            let _ = queue.try_send(connector::PutBlocks { upload: key.to_vec(), ..Default::default() });
+            let _ = queue.try_send(first.clone());
         }
         let target = context.target.clone();
-        let stream = AbortOnDropHandle::new(tokio::spawn(async move { target.put(peer, batches).await }));
+        let stream = AbortOnDropHandle::new(tokio::spawn(async move {
+            let stopped = async { stop.wait_for(Option::is_some).await.ok()?.clone() };
+            tokio::select! {
+                reply = target.put(peer, batches) => reply,
+                Some(error) = stopped => Err(error),
+            }
+        }));
         Destination { peer, queue, stream, stall_deadline: context.stall_deadline, silences: context.silences.clone() }
     }
 

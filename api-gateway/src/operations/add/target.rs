@@ -7,17 +7,21 @@ use ipfs_unixfs::Verified;
 use pinfold_common::ids::{peers_from_bytes, peers_to_bytes};
 use pinfold_common::model::peerset::PeerState;
 use pinfold_common::model::pin::{Pin, PinOptions, PinRequest};
+use pinfold_common::model::reservation::FIRST_VERSION;
 use pinfold_common::rpc::channel::{call, explain, traced};
+use pinfold_common::rpc::wire_version::minor;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{
     OfferCall, OfferReply, PinnedCall, PutBlocks, PutBlocksReply, TrackerStatusCall, UnfinishedUploadCall,
     UnfinishedUploadReply,
 };
-use pinfold_proto::consensus::{AllocateCall, PinCall, UploadedCall};
+use pinfold_proto::consensus::{AllocateCall, PinCall};
+use pinfold_proto::consensus::{Consistency, ReserveCall, ReserveReply};
 use pinfold_proto::types::PinInfo;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::cluster::WRITE_DEADLINE;
 use crate::cluster::{Cluster, PEER_DEADLINE, READ_DEADLINE, fanout};
 
 /// Timeout for telling a peer about the pins of an upload. It is short, because the upload succeeds anyway.
@@ -53,9 +57,18 @@ pub trait Target: Send + Sync + 'static {
         false
     }
 
-    /// Reports the size of an upload so far. Returns the size at which to report again.
-    async fn report_upload(&self, _report: UploadedCall) -> Result<u64> {
-        Ok(u64::MAX)
+    /// Whether all members can store reservations.
+    fn has_reservations(&self) -> bool {
+        false
+    }
+
+    async fn reserve(&self, _call: ReserveCall) -> Result<ReserveReply> {
+        Ok(ReserveReply { allowed_bytes: u64::MAX, has_ended: false })
+    }
+
+    /// Returns the entry of the pinset for a CID.
+    async fn find_pin(&self, _cid: &Cid) -> Result<Option<pinfold_proto::types::Pin>> {
+        Ok(None)
     }
 
     /// Tells a peer that the roots of an upload are pinned.
@@ -93,8 +106,18 @@ impl Target for Cluster {
         self.view().peerset.get(&self.own).is_some_and(|own| own.witness)
     }
 
-    async fn report_upload(&self, report: UploadedCall) -> Result<u64> {
-        Ok(call("check the quota", READ_DEADLINE, self.space().uploaded(traced(report))).await?.report_at_bytes)
+    fn has_reservations(&self) -> bool {
+        // A founder that has never started has no version.
+        let is_older = |version: &str| !version.is_empty() && minor(version) < FIRST_VERSION;
+        !self.view().peerset.peers.iter().any(|peer| is_older(&peer.wire_version))
+    }
+
+    async fn reserve(&self, request: ReserveCall) -> Result<ReserveReply> {
+        call("check the quota", WRITE_DEADLINE, self.space().reserve(traced(request))).await
+    }
+
+    async fn find_pin(&self, cid: &Cid) -> Result<Option<pinfold_proto::types::Pin>> {
+        Ok(self.get(cid.to_bytes(), Consistency::Local).await?.pin)
     }
 
     fn members(&self) -> Vec<PeerId> {

@@ -4,28 +4,30 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use futures::future::join_all;
+use pinfold_common::model::names::{holding_name, payer};
+use pinfold_common::model::requests::Requests;
+use pinfold_proto::connector::{PutBlocks, UploadTerms};
+
 use ipfs_unixfs::{Block, Node, Verified, is_identity};
 use pinfold_common::model::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
-use pinfold_proto::connector::UnfinishedUploadCall;
+
 use pinfold_proto::connector::put_blocks::Ending;
-use pinfold_proto::consensus::uploaded_call::State;
+
 use pinfold_proto::types;
 use tokio::sync::mpsc;
 
-use super::measure::{Meter, Size};
+use super::measure::Size;
 use super::memory::Budget;
 use super::pinning::Pinning;
+use super::placement::Earlier;
 use super::placement::{Placement, place};
+use super::reservation::{Reservation, Terms};
 use super::sink::{Sink, Stored};
-use super::{AddContext, AddParams, CarStats, Done, Event, Format};
+use super::{AddContext, AddParams, CarStats, Change, Done, Event, Format};
 
 /// Timeout for a client that accepts no events.
 const OUTPUT_DEADLINE: Duration = Duration::from_secs(300);
-
-/// Timeout for telling a peer that an upload has ended. Otherwise, the peer ends it after a day.
-const END_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Maximum number of top-level entries whose names go into their pins, and maximum length of such a name.
 const MAX_NAMES: usize = 1000;
@@ -69,13 +71,12 @@ pub(super) struct Upload<'a> {
     no_pin: bool,
     /// The key under which the destinations keep the upload. Empty if they do not.
     key: Vec<u8>,
-    /// The peers that have some attempt of the upload.
-    keeping: Vec<PeerId>,
+
     /// What has been sent, and what the destinations had already.
     size: Size,
     skipped_bytes: u64,
-    /// `None` before the first block, and if the upload has no user.
-    meter: Option<Meter>,
+    /// `None` before the first block, and after the end.
+    reservation: Option<Reservation>,
     /// The names of the top-level entries.
     names: HashMap<Cid, String>,
 }
@@ -90,10 +91,10 @@ impl<'a> Upload<'a> {
             open: None,
             no_pin: params.no_pin,
             key: Vec::new(),
-            keeping: Vec::new(),
+
             size: Size::default(),
             skipped_bytes: 0,
-            meter: None,
+            reservation: None,
             names: HashMap::new(),
         }
     }
@@ -110,8 +111,8 @@ impl<'a> Upload<'a> {
             self.open().await?;
         }
         self.size.add(&block);
-        if let Some(meter) = &mut self.meter {
-            meter.report(self.size.bytes, State::Running).await?;
+        if let Some(reservation) = &mut self.reservation {
+            reservation.cover(self.size.bytes).await?;
         }
         match &mut self.open {
             Some((_, sink)) => sink.put(block).await,
@@ -119,18 +120,37 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// `None` if the upload counts towards no quota, because it has no user or restores a backup.
-    fn new_meter(&self, placement: &Placement) -> Option<Meter> {
-        if !self.params.saved.is_empty() {
-            return None;
-        }
-        let owner = self.owner()?;
+    fn terms(&self, placement: &Placement, earlier: Earlier) -> Terms {
+        // The pins of a backup belong to their own users, and no quota stops them.
+        let owner = self.owner().filter(|_| self.params.saved.is_empty()).map_or("", |owner| &owner.user);
+        let names = [&self.params.description, &self.params.pin.name];
+        let upload = types::Reservation {
+            owner: payer(owner).to_owned(),
+            name: holding_name(owner).unwrap_or_default().to_owned(),
+            description: names.into_iter().find(|name| !name.is_empty()).cloned().unwrap_or_default(),
+            key: self.key.clone(),
+            ..types::Reservation::default()
+        };
         let copies = match self.params.pin.replication_factor_max {
             0 if placement.is_everywhere => -1,
             0 => i32::try_from(placement.holders.len()).unwrap_or(i32::MAX),
             asked => asked,
         };
-        Some(Meter::new(self.context.target.clone(), &owner.user, copies, &self.key))
+        let is_continued = !earlier.keeping.is_empty();
+        let mut keeping = earlier.keeping;
+        keeping.retain(|peer| !placement.destinations.contains(peer));
+        keeping.extend(&placement.destinations);
+        let has_quota = self.context.has_quota(&upload.owner);
+        Terms { upload, has_quota, copies, expected_bytes: self.params.placing.expected_bytes, keeping, is_continued }
+    }
+
+    /// What the destinations must know with each offer.
+    pub fn terms_for_peers(&self) -> Option<UploadTerms> {
+        self.reservation.as_ref()?.terms_for_peers()
+    }
+
+    pub fn is_cancelled(&self) -> bool {
+        self.reservation.as_ref().is_some_and(Reservation::is_cancelled)
     }
 
     /// The user or the name that will own the pins.
@@ -154,15 +174,21 @@ impl<'a> Upload<'a> {
             can_continue: all_in(&earlier.able),
             is_continued: all_in(&earlier.keeping),
         };
-        self.keeping = earlier.keeping;
         if opened.can_continue {
             self.key.clone_from(&self.params.upload_key);
-            self.keeping.retain(|peer| !placement.destinations.contains(peer));
-            self.keeping.extend(&placement.destinations);
         }
-
-        self.meter = self.new_meter(&placement);
-        let sink = Sink::open(self.context, &placement.destinations, placement.min_destinations(), &self.key);
+        let terms = self.terms(&placement, earlier);
+        let reservation = Reservation::new(self.context.target.clone(), self.context.unreserved.clone(), terms);
+        let first =
+            PutBlocks { upload: self.key.clone(), terms: reservation.terms_for_peers(), ..PutBlocks::default() };
+        let sink = Sink::open(
+            self.context,
+            &placement.destinations,
+            placement.min_destinations(),
+            &first,
+            &reservation.stop(),
+        );
+        self.reservation = Some(reservation);
         self.open = Some((placement, sink));
         Ok(opened)
     }
@@ -178,9 +204,8 @@ impl<'a> Upload<'a> {
 
     pub async fn take_answers(&mut self, answers: Answers) -> Result<()> {
         self.skipped_bytes += answers.skipped_bytes;
-        if let Some(meter) = &mut self.meter {
-            meter.set_skipped(self.skipped_bytes);
-            meter.report(self.size.bytes, State::Running).await?;
+        if let Some(reservation) = &mut self.reservation {
+            reservation.cover(self.size.bytes).await?;
         }
         match &mut self.open {
             Some((_, sink)) => sink.leave_out(answers.failed, answers.slow),
@@ -194,24 +219,36 @@ impl<'a> Upload<'a> {
     }
 
     /// Lets the destinations store what has arrived, if the upload can be continued.
-    pub async fn interrupt(self) {
-        if let Some((_, sink)) = self.open.filter(|_| !self.key.is_empty()) {
+    pub async fn interrupt(mut self) {
+        if let Some((_, sink)) = self.open.take().filter(|_| !self.key.is_empty()) {
             sink.interrupt().await;
+        }
+        self.pause().await;
+    }
+
+    async fn pause(&mut self) {
+        if let Some(reservation) = self.reservation.take() {
+            reservation.pause().await;
         }
     }
 
     /// Makes the peers give up all attempts of this upload.
     pub async fn discard(&mut self) {
-        self.open = None;
-        if let Some(meter) = &mut self.meter {
-            meter.give_up().await;
-        }
-        self.end_unfinished(&self.keeping).await;
+        self.end(&[]).await;
     }
 
-    async fn end_unfinished(&self, peers: &[PeerId]) {
-        let call = UnfinishedUploadCall { upload: self.params.upload_key.clone(), end: true };
-        join_all(peers.iter().map(|peer| self.context.target.unfinished(*peer, call.clone(), END_DEADLINE))).await;
+    /// The `informed` peers know already that the upload has ended.
+    async fn end(&mut self, informed: &[PeerId]) {
+        self.open = None;
+        if let Some(reservation) = self.reservation.take() {
+            reservation.end(informed).await;
+        }
+    }
+
+    /// What the owner of the upload has asked for of this pin.
+    fn own_request(&self, pin: &types::Pin) -> Option<types::OwnerOptions> {
+        let owner = self.owner().map_or("", |owner| &owner.user);
+        Requests::of(pin).of_owner(owner).map(|request| request.to_entry())
     }
 
     fn options(&self) -> PinOptions {
@@ -283,27 +320,36 @@ impl<'a> Upload<'a> {
         }
 
         if self.no_pin
-            && let Some(meter) = &mut self.meter
-            && let Err(refusal) = meter.report(self.size.bytes, State::Kept).await
+            && let Some(reservation) = &mut self.reservation
+            && let Err(refusal) = reservation.charge_unpinned().await
         {
             drop(sink);
             self.discard().await;
             return Err(refusal);
         }
+        let has_quota = self.reservation.as_ref().is_some_and(Reservation::has_quota);
         let ending = match dag {
             Dag::Complete | Dag::Unknown => Ending::Unchecked,
-            Dag::ToBeChecked if self.meter.as_ref().is_some_and(Meter::may_have_quota) => Ending::Measure,
+            Dag::ToBeChecked if has_quota => Ending::Measure,
             Dag::ToBeChecked => Ending::Check,
         };
-        let stored = sink.finish(&[&roots[..], &[root]].concat(), ending).await;
-        if stored.as_ref().is_err_and(|error| error.code == Code::StorageFull) {
+        let last = PutBlocks { ending: ending.into(), is_unpinned: self.no_pin && has_quota, ..PutBlocks::default() };
+        let stored = sink.finish(&[&roots[..], &[root]].concat(), last).await;
+        if stored.as_ref().is_err_and(|error| matches!(error.code, Code::StorageFull | Code::OverQuota)) {
             self.discard().await;
         }
         let Stored { mut failed, left_behind, receivers, is_checked, dag_bytes } = stored?;
         if self.no_pin {
-            self.end_unfinished(&self.keeping).await;
+            self.end(&[]).await;
             failed.extend(left_behind.into_iter().map(|peer| (peer, Error::unavailable("the peer was too slow"))));
-            return Ok(Done { root, pin: None, index: 0, failed: with_messages(failed), car: CarStats::default() });
+            return Ok(Done {
+                root,
+                pin: None,
+                index: 0,
+                failed: with_messages(failed),
+                car: CarStats::default(),
+                change: Change::default(),
+            });
         }
 
         let complete = dag == Dag::Complete || is_checked;
@@ -316,8 +362,9 @@ impl<'a> Upload<'a> {
             complete,
             measured: is_counted || dag_bytes.is_some(),
             size_bytes: dag_bytes.unwrap_or((self.size.bytes + self.skipped_bytes) / (roots.len() as u64 + 1)),
-            file_name: String::new(),
+            ..self.reservation.as_ref().map(Reservation::for_pin).unwrap_or_default()
         };
+        let earlier = if self.params.reports_change { self.context.target.find_pin(&root).await } else { Ok(None) };
         // A wrapping folder has no name, so it gets that of its only entry.
         let wraps_one_entry = self.params.shape.wrap_with_directory && self.names.len() == 1;
         let only_name = if wraps_one_entry { self.names.values().next() } else { None };
@@ -334,9 +381,11 @@ impl<'a> Upload<'a> {
             cid,
             upload: Some(types::Upload {
                 file_name: self.names.get(&cid).or(only_name).cloned().unwrap_or_default(),
+                has_more_roots: cid != root,
                 ..upload.clone()
             }),
             saved: self.params.saved.get(&cid).cloned().map(Box::new),
+            is_undo: self.params.merges,
             ..request.clone()
         };
 
@@ -347,32 +396,22 @@ impl<'a> Upload<'a> {
             upload_key: &self.key,
             receivers: &receivers,
             min_copies: placement.min_destinations(),
+            committed: Default::default(),
         };
         let pinned = pinning.run(&roots, root).await;
         let may_be_repeated = |error: &Error| error.code.is_retryable() || error.code == Code::OutcomeUnknown;
         match &pinned {
-            Err(error) if may_be_repeated(error) && !self.key.is_empty() => return Err(error.clone()),
-            // A user who has made room continues the upload, so that its blocks do not count twice.
-            Err(error) if error.code == Code::OverQuota && !self.key.is_empty() => {
-                if let Some(meter) = &mut self.meter {
-                    meter.wait_for_room(self.size.bytes).await;
-                }
-                return Err(error.clone());
-            }
-            Err(_) => self.end_unfinished(&self.keeping).await,
+            // A user who has made room continues the upload.
+            Err(error) if may_be_repeated(error) || error.code == Code::OverQuota => self.pause().await,
+            Err(_) => self.end(&[]).await,
             // The receivers have learnt it with the pin.
-            Ok(_) => {
-                let is_other = |peer: &&PeerId| receivers.iter().all(|receiver| receiver.peer != **peer);
-                self.end_unfinished(&self.keeping.iter().filter(is_other).copied().collect::<Vec<_>>()).await;
-            }
-        }
-        if let Some(meter) = &mut self.meter {
-            // Without a pin, the blocks stay until their lease ends. The result of the pin is the more useful error.
-            meter.set_skipped(0);
-            let state = if pinned.is_ok() { State::Ended } else { State::Kept };
-            let _ = meter.report(self.size.bytes, state).await;
+            Ok(_) => self.end(&receivers.iter().map(|receiver| receiver.peer).collect::<Vec<_>>()).await,
         }
         let pinned = pinned?;
+        let change = Change {
+            request: self.params.reports_change.then(|| self.own_request(&pinned.pin.clone().into())).flatten(),
+            earlier_request: earlier.ok().flatten().and_then(|pin| self.own_request(&pin)),
+        };
         failed.extend(pinned.failed);
         Ok(Done {
             root,
@@ -380,6 +419,7 @@ impl<'a> Upload<'a> {
             index: pinned.index,
             failed: with_messages(failed),
             car: CarStats::default(),
+            change,
         })
     }
 }

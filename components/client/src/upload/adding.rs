@@ -52,6 +52,9 @@ impl Upload {
         let walk = Walk::new(selection)?;
         let total_bytes = total_size(&inputs, &walk)?;
         options.expected_bytes = total_bytes.unwrap_or(0);
+        if options.description.is_empty() {
+            options.description = inputs.iter().map(Input::description).collect::<Vec<_>>().join(" ");
+        }
         if options.request_key.is_empty() {
             options.request_key = rand::random::<[u8; 16]>().to_vec();
         }

@@ -34,6 +34,14 @@ impl Input {
         }
     }
 
+    /// What the list of unfinished uploads shows. A URL may contain a secret, so only its name is used.
+    pub(super) fn description(&self) -> String {
+        match self.name() {
+            [] => "standard input".to_owned(),
+            name => String::from_utf8_lossy(name).into_owned(),
+        }
+    }
+
     pub fn is_on_disk(&self) -> bool {
         matches!(self, Input::Path { path, .. } if path.is_file() || path.is_dir())
     }

@@ -58,13 +58,7 @@ fn direct(request: PinRequest) -> PinRequest {
 fn uploaded(request: PinRequest, to: &[u8]) -> PinRequest {
     let allocations: Vec<PeerId> = to.iter().copied().map(peer).collect();
     PinRequest {
-        upload: Some(Upload {
-            receivers: peers_to_bytes(&allocations),
-            complete: true,
-            file_name: String::new(),
-            measured: false,
-            size_bytes: 0,
-        }),
+        upload: Some(Upload { receivers: peers_to_bytes(&allocations), complete: true, ..Upload::default() }),
         allocations,
         ..request
     }
@@ -259,7 +253,7 @@ fn a_replaced_pin_stays_until_its_successor_is_complete_or_it_is_pinned_again() 
     requests.apply_to(&mut updated);
     let mut replaced = after(&[object(plain("ann"))]);
     let old = PinObject { user: "ann".to_owned(), cid: replaced.cid.clone(), ..PinObject::default() };
-    replace_object(&mut replaced, &old, &PinObject { cid: successor, ..old.clone() }, 0);
+    replace_object(&mut replaced, &old, &PinObject { cid: successor, ..old.clone() }, None, 0);
 
     let is_gone = |pin: &types::Pin, state: Successor| {
         let mut requests = Requests::of(pin);

@@ -267,3 +267,52 @@ fn no_list_appears_under_an_imported_key_before_the_takeover() {
         world.change(Change::PublishList(deployment(2))).unwrap();
     }
 }
+
+#[test]
+fn empty_versions_never_push_out_the_last_one_with_files() {
+    let mut world = World::default();
+    let mut publish = |number: u8, is_empty: bool| {
+        let settings = Some(PublishSettings { keep: Some(1), ..PublishSettings::default() });
+        let request =
+            PublishName { name: "blog".to_owned(), cid: cid(number), is_empty, settings, ..Default::default() };
+        world.change(Change::Publish(request)).unwrap();
+        let kept = world.complete().versions.into_iter().filter(|version| version.kept);
+        kept.map(|version| version.cid).collect::<Vec<_>>()
+    };
+    publish(0, false);
+    for number in 1..60 {
+        assert_eq!(publish(number, true), [cid(number), cid(0)]);
+    }
+    assert_eq!(publish(60, false), [cid(60)]);
+}
+
+#[test]
+fn a_restored_share_publishes_none_of_its_old_lists() {
+    let mut first = World::default();
+    let share = ConfigureName { name: "blog".to_owned(), sharing: Some(Sharing::default()), ..Default::default() };
+    first.change(Change::Configure(share)).unwrap();
+    let list = Change::PublishList(PublishName { name: "blog".to_owned(), cid: cid(1), ..PublishName::default() });
+    first.change(list.clone()).unwrap();
+    let saved = first.complete();
+
+    let mut world = World::default();
+    let restored = world.change(Change::Restore(saved.clone())).unwrap();
+    assert!(restored.versions.is_empty() && restored.sharing.unwrap().is_taking_over);
+    assert_eq!(restored.released[0].cid, cid(1));
+    world.change(list).unwrap_err();
+
+    let outranked = Outranked { name: saved.name, own_sequence: saved.sequence, found_sequence: saved.sequence + 1 };
+    assert!(first.change(Change::Outranked(outranked)).unwrap().versions.is_empty());
+}
+
+#[test]
+fn a_name_without_a_key_gets_its_own_from_a_backup() {
+    let saved = World::default().publish(1, None).unwrap();
+    let mut world = World::default();
+    world.change(Change::Restore(Name { key: Vec::new(), ..saved.clone() })).unwrap();
+    world.publish(2, None).unwrap();
+    let of_another = World::default().publish(1, None).unwrap();
+    assert!(world.change(Change::Restore(of_another)).unwrap().key.is_empty());
+    let restored = world.change(Change::Restore(saved.clone())).unwrap();
+    assert_eq!((restored.key, restored.pending.unwrap().cid), (saved.key, cid(2)));
+}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pinfold_common::model::requests::has_root_everywhere;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -47,10 +48,14 @@ fn satisfies(pin: &Pin, asked: &OwnerOptions) -> bool {
     let has = Request::of_pin(pin, Owner::Anonymous).to_entry();
     let copies = |factor: i32| if factor == -1 { i32::MAX } else { factor };
     let end = |seconds: i64| if seconds == 0 { i64::MAX } else { seconds };
-    copies(has.replication_factor_min) >= copies(asked.replication_factor_min)
-        && copies(has.replication_factor_max) >= copies(asked.replication_factor_max)
-        && has.max_depth <= asked.max_depth
-        && end(has.expire_at_seconds) >= end(asked.expire_at_seconds)
+    let has_minimum = copies(has.replication_factor_min) >= copies(asked.replication_factor_min);
+    // Beside a recursive request, a direct one gets only its root block on further peers.
+    let has_copies = if asked.max_depth == 0 && has.max_depth != 0 {
+        has_minimum || has_root_everywhere(pin)
+    } else {
+        has_minimum && copies(has.replication_factor_max) >= copies(asked.replication_factor_max)
+    };
+    has_copies && has.max_depth <= asked.max_depth && end(has.expire_at_seconds) >= end(asked.expire_at_seconds)
 }
 
 proptest! {

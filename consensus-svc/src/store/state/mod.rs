@@ -30,6 +30,7 @@ mod objects;
 mod ops;
 mod read;
 mod removals;
+mod reservations;
 mod rows;
 mod scratch_copy;
 mod secrets;
@@ -61,6 +62,7 @@ use super::record::{LogId, Membership, Record};
 use super::sqlite::{self, BatchStatement, Purpose};
 use crate::pinset::census::Census;
 use crate::pinset::names::Names;
+use crate::pinset::reservations::Reservations;
 use crate::pinset::tally::Tallies;
 use crate::pinset::{Outcome, PeerTable, View};
 pub use bulk_writer::BulkWriter;
@@ -102,6 +104,7 @@ pub struct Facts {
     pub settings: BTreeMap<String, String>,
     pub accounts: Arc<types::Accounts>,
     pub names: Arc<Names>,
+    pub reservations: Arc<Reservations>,
 }
 
 impl Facts {
@@ -119,6 +122,7 @@ impl Facts {
             settings: view.settings.clone(),
             accounts: view.accounts.clone(),
             names: view.names.clone(),
+            reservations: view.reservations.clone(),
         }
     }
 }

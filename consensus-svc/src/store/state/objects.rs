@@ -149,6 +149,19 @@ impl State {
         Ok(found)
     }
 
+    /// Returns other objects with the same user and CID: the oldest one, and then the newest few in their order.
+    pub async fn objects_beside(&self, object: &PinObject) -> Result<Vec<PinObject>> {
+        let sql = "WITH others AS NOT MATERIALIZED \
+                     (SELECT id FROM pin_objects INDEXED BY pin_objects_by_cid_and_user WHERE cid = ? AND user = ? AND id != ?) \
+                   SELECT * FROM (SELECT id FROM others ORDER BY id LIMIT 1) \
+                   UNION SELECT * FROM (SELECT id FROM others ORDER BY id DESC LIMIT 16) ORDER BY 1";
+        let query = sqlx::query_scalar(sql).bind(cid_key(&object.cid)).bind(&object.user).bind(object.id);
+        let ids: Vec<i64> =
+            query.fetch_all(&mut *self.reader().await?).await.map_err(|error| self.unreadable(error))?;
+        let mut found = self.objects_by_id(&ids).await?;
+        Ok(ids.iter().filter_map(|id| found.remove(id)).filter(|other| other.cid == object.cid).collect())
+    }
+
     /// Returns the IDs of those objects from a backup that exist. One that has got another ID is recognised by its
     /// labels, once there are also as many further objects with these labels as it has twins.
     pub async fn restored_objects(&self, saved: &[(PinObject, u32)]) -> Result<Vec<i64>> {

@@ -175,6 +175,9 @@ pub const SCHEMA: Schema = Schema {
     ],
 };
 
+/// Begins the names of the rows in `settings` that are [reservations](super::reservations).
+pub const RESERVATION_PREFIX: &str = "reservation.";
+
 const LOADING: &str = "load the state";
 const WRITING: &str = "write the state";
 const BEGIN: &str = "BEGIN IMMEDIATE";
@@ -751,7 +754,13 @@ pub async fn load_status(connection: &mut SqliteConnection) -> Result<(View, Met
     for row in settings.map_err(Error::sqlite(LOADING))? {
         let (name, value): (String, String) = (field(&row, 0)?, field(&row, 1)?);
         checksum::check(&[name.as_bytes(), value.as_bytes()], field(&row, 2)?, "a setting")?;
-        view.settings.insert(name, value);
+        if name.starts_with(RESERVATION_PREFIX) {
+            let bytes = hex::decode(value).map_err(|error| Error::damaged(format!("state: decode {name}: {error}")))?;
+            let reservation: types::Reservation = decode(&bytes, "a reservation")?;
+            Arc::make_mut(&mut view.reservations).insert(reservation.id, Arc::new(reservation));
+        } else {
+            view.settings.insert(name, value);
+        }
     }
     versions::check_settings(&view.settings).map_err(Error::Newer)?;
     view.accounts = Arc::new(load_accounts(connection).await?);

@@ -350,6 +350,9 @@ impl Writer {
         for name in &dirty.names {
             self.rows.put_name(name, self.view.names.get(name)).await?;
         }
+        for id in &dirty.reservations {
+            self.rows.put_reservation(*id, &self.view.reservations).await?;
+        }
         if dirty.accounts {
             self.rows.put_accounts(&self.view.accounts).await?;
         }
@@ -365,6 +368,7 @@ impl Writer {
             || !dirty.settings.is_empty()
             || dirty.accounts
             || !dirty.names.is_empty()
+            || !dirty.reservations.is_empty()
             || facts.cluster_id != self.view.cluster_id
             || facts.lineage != self.view.lineage
             || facts.peers.index != self.view.peers.index;
@@ -472,8 +476,9 @@ fn check_fields(records: &[Record]) -> Result<()> {
 fn only_creates_pins(record: &Record) -> bool {
     let Payload::Command(proposal) = &record.payload else { return false };
     let command = &proposal.command;
-    let is_new =
-        |put: &storage::Put| put.expected_revision == 0 && put.request_key.is_empty() && put.replaced.is_none();
+    let is_new = |put: &storage::Put| {
+        put.expected_revision == 0 && put.request_key.is_empty() && put.replaced.is_none() && put.ends_reservation == 0
+    };
     match &command.command {
         Some(Kind::PutMany(many) | Kind::PutObjects(many)) => many.puts.iter().all(is_new),
         Some(_) | None => false,

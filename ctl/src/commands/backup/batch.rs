@@ -27,6 +27,8 @@ pub struct Batch {
     pub expected_bytes: u64,
     /// The size of the blocks that no earlier batch has had.
     pub new_bytes: u64,
+    /// Whether pins that exist get the saved requests that they lack.
+    pub merge: bool,
 }
 
 impl Batch {
@@ -54,6 +56,7 @@ impl Batch {
         };
         api::UploadStart {
             options: Some(options),
+            merge: self.merge,
             key: key.finish().as_bytes().to_vec(),
             restored: self.pins.iter().cloned().map(Into::into).collect(),
             ..api::UploadStart::default()
@@ -67,6 +70,7 @@ impl Batch {
             peers: self.peers,
             expected_bytes: self.expected_bytes,
             blocks: Vec::new(),
+            merge: self.merge,
         };
         let (sender, messages) = mpsc::channel(QUEUED_MESSAGES);
         let sending = async {

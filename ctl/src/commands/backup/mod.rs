@@ -10,6 +10,7 @@ mod present;
 mod push;
 mod restore;
 mod stored;
+mod users;
 
 use std::time::Duration;
 
@@ -131,6 +132,10 @@ pub struct BackupRestore {
     /// Name of the backup in the target [default: the newest]
     #[arg(long)]
     pub name: Option<String>,
+    /// Add the users of the backup that the cluster lacks, with their passwords but without their tokens: all of them, or
+    /// those named after an equals sign
+    #[arg(long, value_name = "USER,…", num_args = 0.., require_equals = true, value_delimiter = ',', conflicts_with = "to")]
+    pub add_users: Option<Vec<String>>,
     /// Do not ask for confirmation. With --to, replace existing files whose content differs
     #[arg(short, long)]
     pub force: bool,
@@ -166,12 +171,16 @@ async fn run_restore(global: &Global, encoding: Encoding, arguments: BackupResto
             format_args!("{path} is not a pin; to save it as a file, add --to <folder>"),
         ));
     }
-    if !Target::is_named_by(&target) && arguments.cids.is_empty() && arguments.name.is_none() {
+    if !Target::is_named_by(&target)
+        && arguments.cids.is_empty()
+        && arguments.name.is_none()
+        && arguments.add_users.is_none()
+    {
         return pinset::restore(global, &arguments);
     }
     let choice = Choice { target, name: arguments.name };
     let cids = arguments.cids.into_iter().map(|path| path.root);
-    restore::run(&global.connect().await?, encoding, &choice, cids.collect()).await
+    restore::run(&global.connect().await?, encoding, &choice, cids.collect(), arguments.add_users).await
 }
 
 fn failed(error: Error) -> Failure {

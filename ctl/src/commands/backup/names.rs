@@ -15,7 +15,7 @@ const NAMES_PER_REQUEST: usize = 20;
 
 /// The names of a backup, compared with the cluster before any pin is restored.
 pub struct SavedNames {
-    /// Those that the cluster lacks.
+    /// Those that the cluster lacks, or has without the key that the backup has.
     absent: Vec<Name>,
     /// The versions that stay pinned without their names, each with the label of its name.
     strays: Vec<(String, Cid)>,
@@ -46,6 +46,9 @@ impl SavedNames {
             }
             // The list has only the current version of each name.
             let now = client.names().get(NameRequest { name: name.name.clone() }).await?.into_inner();
+            if !now.has_key && !name.key.is_empty() && now.id == name.id {
+                names.absent.push(Name { released: Vec::new(), ..name.clone() });
+            }
             let versions = &cids(pinned(name)) | &released(name);
             let given_up = &versions - &cids(pinned(&now));
             names.leaving.extend(labelled(name, given_up.intersection(&released(&now))));
@@ -71,7 +74,16 @@ impl SavedNames {
             client.state().restore_records(request).await?;
         }
         if self.absent.iter().any(|name| !name.id.is_empty() && name.key.is_empty()) {
-            output::note("the backup lacks the IPNS keys of the names; bring them back with `ctl name key import`");
+            output::note(
+                "the backup lacks the IPNS keys of the names; bring them back with `ctl name key import`, or restore a \
+                 backup that `ctl backup ls` lists as one with keys",
+            );
+        }
+        for Name { name, .. } in self.absent.iter().filter(|name| name.sharing.is_some()) {
+            output::note(format_args!(
+                "the share {name} publishes no list until the cluster has every pin of the last one, because the mirrors \
+                 may have newer pins; see `ctl name history {name}`"
+            ));
         }
         Ok(())
     }

@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pinfold_common::Cid;
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_proto::{api, types};
 
 use crate::client::{Client, Outcome};
 
 const ROOTS_PER_READ: usize = 256;
+const PARALLEL_LOOK_UPS: usize = 32;
 /// A peer that fails to send so many root blocks in a row is not asked for further ones.
 const MAX_MISSES: usize = 3;
 
@@ -31,6 +34,17 @@ pub async fn statuses(
         }
     }
     Ok(present)
+}
+
+/// Returns the pins that have these statuses.
+pub async fn pins(
+    client: &Client,
+    statuses: &HashMap<Vec<u8>, api::GlobalPinInfo>,
+) -> Outcome<HashMap<Vec<u8>, types::Pin>> {
+    let find = async |cid: &Vec<u8>| crate::commands::pin::find(client, &cid_from_bytes(cid)?).await;
+    let found: Vec<_> =
+        stream::iter(statuses.keys()).map(find).buffer_unordered(PARALLEL_LOOK_UPS).try_collect().await?;
+    Ok(found.into_iter().flatten().map(|pin| (pin.cid.clone(), pin)).collect())
 }
 
 /// Any CID has a status. That of a pin shows at least one peer that has it, wants it or leaves it to others.

@@ -1,6 +1,6 @@
 //! `ctl backup restore <target>`: brings pins back into a running cluster, each only after its content. It can be
-//! repeated, and then skips the pins that have a complete copy. A block that several pins need is sent once, and the
-//! peers pass it on.
+//! repeated, and then skips the pins that have a complete copy and all their owners. A block that several pins need is
+//! sent once, and the peers pass it on.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -10,6 +10,7 @@ use ipfs_unixfs::Block;
 use pinfold_backup::{Content, Gaps, Reader, Snapshot};
 use pinfold_common::formats::export::Entry;
 use pinfold_common::model::pin::Pin;
+use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::{api, types};
@@ -20,6 +21,7 @@ use super::batch::Batch;
 use super::names::SavedNames;
 use super::present::{served_by_holders, statuses};
 use super::{Choice, UNKNOWN_GAPS, failed, gaps_text, objects};
+use super::{present, users};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, count, size_text};
@@ -42,6 +44,10 @@ struct Group {
     replication_factor_min: i32,
     replication_factor_max: i32,
     stored: bool,
+    /// False for pins that had only pin objects. These come back by themselves.
+    has_owners: bool,
+    /// Whether the cluster has the content, and lacks only requests.
+    is_complete: bool,
     /// The sorted holders of existing pins. Empty for new pins.
     holders: Vec<Vec<u8>>,
 }
@@ -69,9 +75,16 @@ struct Restore {
 }
 
 /// Restores all pins if `cids` is empty.
-pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTreeSet<Cid>) -> Outcome {
+pub async fn run(
+    client: &Client,
+    encoding: Encoding,
+    choice: &Choice,
+    cids: BTreeSet<Cid>,
+    add_users: Option<Vec<String>>,
+) -> Outcome {
     let (target, manifest) = choice.open().await?;
     let mut snapshot = Snapshot::fetch(&target, manifest).await.map_err(failed)?;
+    users::check(&snapshot.accounts, add_users.as_deref().unwrap_or_default())?;
     let is_chosen = !cids.is_empty();
     let name = snapshot.manifest.name.clone();
     let is_wanted = |pin: &Pin| !is_chosen || cids.contains(&pin.cid);
@@ -141,9 +154,8 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
 
     let client = &restore.client;
     note_missing_peers(client, most_copies).await;
-    let is_new = |cid: &Cid| !is_chosen || (cids.contains(cid) && !restore.existing.contains(&cid.to_bytes()));
-    objects::restore(client, &mut snapshot, |cid| restore.requested.contains(cid) && is_new(cid)).await?;
-    let mut users = 0;
+    let is_wanted = |cid: &Cid| restore.requested.contains(cid) && (!is_chosen || cids.contains(cid));
+    objects::restore(client, &mut snapshot, is_wanted).await?;
     if !is_chosen {
         // A name would pin its versions without their content.
         if restore.refused == 0 {
@@ -151,7 +163,11 @@ pub async fn run(client: &Client, encoding: Encoding, choice: &Choice, cids: BTr
         } else if !names.are_all_there() {
             output::note("the names come back when all pins are restored");
         }
-        users = restore_users(client, snapshot.accounts).await?;
+    }
+    // This comes last, because all later requests need credentials.
+    let mut users = 0;
+    if !is_chosen || add_users.is_some() {
+        users = users::restore(client, snapshot.accounts, add_users.as_deref()).await?;
     }
     // A version may be among the refused pins. The next restore lists them all.
     if restore.refused == 0 {
@@ -165,16 +181,24 @@ impl Restore {
     async fn pins(&mut self, pins: Vec<Pin>) -> Outcome {
         let statuses = statuses(&self.client, pins.iter().map(|pin| pin.cid)).await?;
         let served = if self.is_chosen { HashSet::new() } else { served_by_holders(&self.client, &statuses).await };
+        let existing = present::pins(&self.client, &statuses).await?;
         let mut groups: BTreeMap<Group, Vec<Pin>> = BTreeMap::new();
         for pin in pins {
-            let present = statuses.get(&pin.cid.to_bytes());
-            let Some(pin) = self.prepare(pin, present, &served) else { continue };
-            let mut holders = present.map(|info| info.allocations.clone()).unwrap_or_default();
+            let present = existing.get(&pin.cid.to_bytes());
+            // A direct pin has a complete copy with only the root block.
+            let is_complete = present.is_some_and(|present| {
+                served.contains(&present.cid) && (is_direct(pin.max_depth) || !is_direct(present.max_depth))
+            });
+            let Some(pin) = self.prepare(pin, present, is_complete) else { continue };
+
+            let mut holders = present.map(|present| present.allocations.clone()).unwrap_or_default();
             holders.sort();
             let group = Group {
                 replication_factor_min: pin.options.replication_factor_min,
                 replication_factor_max: pin.options.replication_factor_max,
                 stored: pin.stored,
+                has_owners: self.has_owners(&pin),
+                is_complete,
                 holders,
             };
             groups.entry(group).or_default().push(pin);
@@ -184,19 +208,18 @@ impl Restore {
             while !pins.is_empty() {
                 let length = batch_length(&pins);
                 let batch: Vec<Pin> = pins.drain(..length).collect();
-                self.upload_or_report(batch, group.holders.clone()).await?;
+                self.upload_or_report(batch, &group).await?;
             }
         }
         Ok(())
     }
 
-    /// Returns a pin as it is restored, or counts it as skipped. `present` is its status, if it is in the pinset.
-    fn prepare(
-        &mut self,
-        mut pin: Pin,
-        present: Option<&api::GlobalPinInfo>,
-        served: &HashSet<Vec<u8>>,
-    ) -> Option<Pin> {
+    fn has_owners(&self, pin: &Pin) -> bool {
+        !pin.owners.is_empty() || !self.requested.contains(&pin.cid)
+    }
+
+    /// Returns a pin as it is restored, or counts it as skipped. `present` is what the pinset has for its CID.
+    fn prepare(&mut self, mut pin: Pin, present: Option<&types::Pin>, is_complete: bool) -> Option<Pin> {
         if pin.options.is_expired(Timestamp::now()) && self.requested.contains(&pin.cid) {
             // Only the requests of its owners have expired, and not its objects.
             pin.owners.clear();
@@ -206,8 +229,8 @@ impl Restore {
         let is_expired = pin.options.is_expired(Timestamp::now());
 
         if self.is_chosen {
-            if let Some(info) = present {
-                self.existing.insert(info.cid.clone());
+            if let Some(present) = present {
+                self.existing.insert(present.cid.clone());
             }
             if is_expired {
                 pin.options.expire_at = Timestamp::default();
@@ -218,11 +241,11 @@ impl Restore {
             return Some(pin);
         }
 
-        let has_complete_copy = served.contains(&pin.cid.to_bytes());
-        if !has_complete_copy && !is_expired {
+        let lacks_owners = self.has_owners(&pin) && present.is_some_and(|present| lacks_requests(present, &pin));
+        if (!is_complete || lacks_owners) && !is_expired {
             return Some(pin);
         }
-        if present.is_some() {
+        if is_complete {
             self.skipped += 1;
         } else {
             self.expired += 1;
@@ -232,10 +255,10 @@ impl Restore {
     }
 
     /// Goes on if the cluster refuses these pins, because it may take others.
-    async fn upload_or_report(&mut self, pins: Vec<Pin>, peers: Vec<Vec<u8>>) -> Outcome {
+    async fn upload_or_report(&mut self, pins: Vec<Pin>, group: &Group) -> Outcome {
         let cids: Vec<Cid> = pins.iter().map(|pin| pin.cid).collect();
         let bytes_before = self.bytes;
-        let error = match self.upload(pins, peers).await {
+        let error = match self.upload(pins, group).await {
             Err(Failure::Api(error)) if REFUSALS.contains(&error.code) => error,
             uploaded => return uploaded,
         };
@@ -249,15 +272,25 @@ impl Restore {
         Ok(())
     }
 
-    async fn upload(&mut self, pins: Vec<Pin>, mut peers: Vec<Vec<u8>>) -> Outcome {
+    async fn upload(&mut self, pins: Vec<Pin>, group: &Group) -> Outcome {
+        let count = pins.len() as u64;
+        let mut expected_bytes = pins.iter().fold(0u64, |sum, pin| sum.saturating_add(pin.size_bytes));
+        let mut peers = group.holders.clone();
+        let merge = group.has_owners;
+        if group.is_complete {
+            let batch = Batch { pins, peers, expected_bytes: 0, new_bytes: 0, merge };
+            batch.send(&mut self.client, stream::empty().boxed(), &self.bar).await?;
+            self.bar.inc(expected_bytes);
+            self.pins += count;
+            return Ok(());
+        }
+
         let Content { missing, unfinished, bytes: new_bytes, closest_pin, blocks: runs } =
             self.reader.read(&pins).await.map_err(failed)?;
         self.lost_blocks += missing.blocks;
         self.gaps.merge(missing);
         self.gaps.merge(unfinished);
 
-        let count = pins.len() as u64;
-        let mut expected_bytes = pins.iter().fold(0u64, |sum, pin| sum.saturating_add(pin.size_bytes));
         let shared_bytes = expected_bytes.saturating_sub(new_bytes);
         // Versions of the same content go to the same peers, where they share their space.
         if peers.is_empty()
@@ -276,7 +309,7 @@ impl Restore {
                 run.into_iter().flatten().map(|block| Ok(Block { cid: *block.cid(), data: block.into_data() })),
             )
         });
-        let batch = Batch { pins, peers, expected_bytes, new_bytes };
+        let batch = Batch { pins, peers, expected_bytes, new_bytes, merge };
         batch.send(&mut self.client, runs.try_flatten().boxed(), &self.bar).await?;
         self.pins += count;
         Ok(())
@@ -299,8 +332,7 @@ impl Restore {
             ))?,
         }
 
-        let is_there = "the cluster has a complete copy; the owners stay as they are, and \
-                        `ctl pin restore --owner <user> <cid>` brings back a removed one";
+        let is_there = "the cluster has a complete copy, and all the owners";
         for (pins, why) in [(self.skipped, is_there), (self.expired, "they have expired")] {
             if pins > 0 {
                 output::note(format_args!("skipped {}, because {why}", count(pins, "pin")));
@@ -308,16 +340,11 @@ impl Restore {
         }
         if !self.existing.is_empty() {
             output::note(format_args!(
-                "the options and owners of {} stay as they are in the pinset; change them with `ctl pin add`",
+                "the owners that {} had keep their present options; change them with `ctl pin add`",
                 count(self.existing.len(), "existing pin")
             ));
         }
-        if users > 0 {
-            output::note(format_args!(
-                "restored {} and their tokens; every request now needs credentials",
-                count(users, "user")
-            ));
-        }
+
         if self.gaps.blocks > 0 {
             output::note(format_args!("the backup lacks {}", gaps_text(&self.gaps)));
         }
@@ -339,6 +366,17 @@ impl Restore {
         }
         Ok(())
     }
+}
+
+/// Whether the backup has a request that a pin in the pinset lacks, or has only for the root block.
+fn lacks_requests(present: &types::Pin, saved: &Pin) -> bool {
+    let present = Requests::without_labels(present);
+    let saved = Requests::without_labels(&saved.clone().into());
+    let now = Timestamp::now().seconds;
+    let mut valid = saved.owners().filter(|request| !request.needs.expiry.has_passed(now));
+    valid.any(|request| {
+        present.of_owner(request.owner.as_str()).is_none_or(|own| own.is_direct() && !request.is_direct())
+    })
 }
 
 /// Returns how many of the first pins fit into one upload, but at least one.
@@ -368,21 +406,5 @@ async fn note_missing_peers(client: &Client, most_copies: i32) {
             count(copies, "copy"),
             count(peers, "peer")
         ));
-    }
-}
-
-/// This comes last, because all later requests need credentials. Returns the number of restored users.
-async fn restore_users(client: &Client, accounts: types::Accounts) -> Outcome<usize> {
-    let users = accounts.users.len();
-    if users == 0 {
-        return Ok(0);
-    }
-    let request = api::RestoreRecordsRequest { accounts: Some(accounts), ..api::RestoreRecordsRequest::default() };
-    match client.state().restore_records(request).await.map_err(Failure::from) {
-        Err(Failure::Api(error)) if error.code == Code::Rejected => {
-            output::note(error.message);
-            Ok(0)
-        }
-        restored => restored.map(|_| users),
     }
 }

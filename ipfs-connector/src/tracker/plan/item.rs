@@ -3,6 +3,7 @@
 use ipfs_unixfs::is_leaf;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::requests::has_root_everywhere;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::{self, Reason};
@@ -103,6 +104,13 @@ pub struct Item {
 }
 
 impl Item {
+    /// Whether this peer is no holder of a recursive pin, but keeps its root block for a direct request.
+    pub fn keeps_only_root(&self) -> bool {
+        self.mode == PinMode::Direct
+            && self.assignment == Assignment::Local
+            && types::Pin::decode(self.pin.as_slice()).is_ok_and(|pin| has_root_everywhere(&pin))
+    }
+
     /// Whether the content is a single block, which needs no long transfer.
     pub fn is_one_block(&self) -> bool {
         self.mode == PinMode::Direct || cid_from_bytes(&self.cid).is_ok_and(|cid| is_leaf(&cid))
@@ -157,11 +165,12 @@ impl PinsetEntry {
         } else {
             Assignment::Remote
         };
+        let keeps_only_root = assignment == Assignment::Remote && has_root_everywhere(pin);
         PinsetEntry {
             cid: pin.cid().clone(),
             revision: pin.revision,
-            assignment,
-            mode: PinMode::of_depth(pin.max_depth),
+            assignment: if keeps_only_root { Assignment::Local } else { assignment },
+            mode: if keeps_only_root { PinMode::Direct } else { PinMode::of_depth(pin.max_depth) },
             created_s: pin.timestamp.as_ref().map_or(0, |time| time.seconds),
             // These fields change without a new revision, and must not disturb a running attempt.
             pin: if pin.stored || pin.size_bytes > 0 || pin.measured {

@@ -46,6 +46,8 @@ pub use self::read::{Presence, Reader, Remainder};
 pub use self::scrub::{ScrubState, ScrubStep};
 pub use self::space::Usage;
 pub use self::temp_pins::TempPin;
+pub use self::temp_pins::{Finished, Holding};
+pub use self::uploads::ReservedUpload;
 use crate::database::{self, Database};
 use crate::files::{BLOCKS, BlockFiles, present};
 use crate::key::Key;

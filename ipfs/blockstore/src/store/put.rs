@@ -14,6 +14,7 @@ use serde_json::json;
 use sqlx::{QueryBuilder, Sqlite, SqliteConnection};
 use tokio::sync::{mpsc, oneshot};
 
+use super::temp_pins::Holding;
 use super::{Shared, Store, TempPin, closed, consistency};
 use crate::clock::now;
 use crate::files::{BlockFiles, LargeBlock, MAX_SMALL_BYTES, StagedFile};
@@ -358,6 +359,47 @@ async fn write_small<'a>(
     Ok(ids)
 }
 
+/// Returns the nodes that each temporary pin gets. With [`Holding::OwnBlocks`], it gets a block without its links unless it
+/// holds all children with theirs. `children` are the IDs of the children of all arrivals, in their order.
+async fn nodes_to_hold(
+    connection: &mut SqliteConnection,
+    arrivals: &[(&Arrival, &Origin)],
+    ids: &[i64],
+    mut children: &[i64],
+) -> sqlx::Result<HashMap<i64, Vec<i64>>> {
+    let all_children = children;
+    // The temporary pin under which each node has last arrived. It is read only if it is needed.
+    let mut arrived_under: Option<HashMap<i64, i64>> = None;
+    let mut held = HashMap::<i64, Vec<i64>>::new();
+    let mut unlinked = Vec::new();
+    for ((arrival, origin), &id) in arrivals.iter().zip(ids) {
+        let own_children;
+        (own_children, children) = children.split_at(arrival.children.as_ref().map_or(0, Vec::len));
+        let (Origin::Upload(temp_pin) | Origin::Vouched(temp_pin)) = origin else { continue };
+        if temp_pin.holding() == Holding::OwnBlocks {
+            if arrived_under.is_none() {
+                let query =
+                    "SELECT n.id, lease FROM json_each(?) j CROSS JOIN nodes n ON n.id = j.value WHERE lease NOT NULL";
+                let rows = sqlx::query_as(query).bind(list(all_children)).fetch_all(&mut *connection).await?;
+                arrived_under = Some(rows.into_iter().collect());
+            }
+            let arrived_under = arrived_under.get_or_insert_default();
+            if own_children.iter().any(|child| arrived_under.get(child) != Some(&temp_pin.id)) {
+                unlinked.push((temp_pin.id, arrival.node.without_links()));
+                continue;
+            }
+            arrived_under.insert(id, temp_pin.id);
+        }
+        held.entry(temp_pin.id).or_default().push(id);
+    }
+
+    let nodes: Vec<&Node> = unlinked.iter().map(|(_, node)| node).collect();
+    for ((temp_pin, _), id) in unlinked.iter().zip(graph::node_ids(connection, &nodes).await?) {
+        held.entry(*temp_pin).or_default().push(id);
+    }
+    Ok(held)
+}
+
 /// Links the nodes to their children, and the temporary pins to those nodes that are not below another one of the same
 /// temporary pin.
 async fn write_links(
@@ -367,18 +409,13 @@ async fn write_links(
 ) -> sqlx::Result<()> {
     let mut links = Vec::new();
     let mut invalid = Vec::new();
-    let mut temp_pinned = HashMap::<i64, Vec<i64>>::new();
-    for ((arrival, origin), id) in arrivals.iter().zip(ids) {
+    for ((arrival, _), id) in arrivals.iter().zip(ids) {
         match &arrival.children {
             Some(children) => links.extend(children.iter().map(|child| (*id, child))),
             None => invalid.push(*id),
         }
-        if let Origin::Upload(temp_pin) | Origin::Vouched(temp_pin) = origin {
-            temp_pinned.entry(temp_pin.id).or_default().push(*id);
-        }
     }
-
-    graph::link(connection, &links).await?;
+    let children = graph::link(connection, &links).await?;
     if !invalid.is_empty() {
         let mark = "UPDATE nodes SET parsed = 2 WHERE id IN (SELECT value FROM json_each(?))";
         for_list(connection, mark, &list(&invalid)).await?;
@@ -386,7 +423,7 @@ async fn write_links(
     let parsed = "UPDATE nodes SET parsed = 1 WHERE id IN (SELECT value FROM json_each(?)) AND parsed = 0";
     for_list(connection, parsed, &list(ids)).await?;
 
-    for (temp_pin, ids) in temp_pinned {
+    for (temp_pin, ids) in nodes_to_hold(connection, arrivals, ids, &children).await? {
         for statement in [
             "UPDATE nodes SET lease = ?1 WHERE id IN (SELECT value FROM json_each(?2))",
             "INSERT OR IGNORE INTO links SELECT -?1, j.value FROM json_each(?2) j WHERE NOT EXISTS

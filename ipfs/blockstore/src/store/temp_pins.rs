@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
@@ -50,6 +51,11 @@ impl Table {
         expired
     }
 
+    fn take_finished(&mut self, id: i64) -> bool {
+        let position = self.finished.iter().rposition(|(finished, _)| *finished == id);
+        position.and_then(|at| self.finished.remove(at)).is_some()
+    }
+
     fn forget(&mut self, failed: &[i64], expired: &[i64]) {
         self.failed.retain(|id| !failed.contains(id));
         while self.finished.front().is_some_and(|(id, _)| expired.contains(id)) {
@@ -62,7 +68,33 @@ impl Table {
 #[derive(Debug)]
 pub struct TempPin {
     pub(super) id: i64,
+    holds_only_own: AtomicBool,
     table: Arc<Mutex<Table>>,
+}
+
+/// What a temporary pin holds besides the blocks that are stored under it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Holding {
+    /// All that they link to.
+    #[default]
+    Dags,
+    /// Nothing, so that one small block cannot keep any amount of other content.
+    OwnBlocks,
+}
+
+/// A temporary pin that has been finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Finished(i64);
+
+impl TempPin {
+    /// Applies to the blocks that are stored from now on.
+    pub fn set_holding(&self, holding: Holding) {
+        self.holds_only_own.store(holding == Holding::OwnBlocks, Ordering::Relaxed);
+    }
+
+    pub fn holding(&self) -> Holding {
+        if self.holds_only_own.load(Ordering::Relaxed) { Holding::OwnBlocks } else { Holding::Dags }
+    }
 }
 
 impl std::fmt::Debug for Table {
@@ -87,7 +119,7 @@ impl Store {
         table.last_id += 1;
         let id = table.last_id;
         table.running.insert(id);
-        Arc::new(TempPin { id, table: self.shared.temp_pins.clone() })
+        Arc::new(TempPin { id, holds_only_own: AtomicBool::new(false), table: self.shared.temp_pins.clone() })
     }
 
     /// A temporary pin for the roots that a collection keeps. These are named only once, so it also takes over what
@@ -100,10 +132,39 @@ impl Store {
 
     /// Lets the temporary pin of a successful upload last until its roots are pinned, but at most for the configured
     /// time.
-    pub fn finish(&self, temp_pin: &TempPin) {
+    pub fn finish(&self, temp_pin: &TempPin) -> Finished {
         let mut table = self.shared.temp_pins.lock();
         table.running.remove(&temp_pin.id);
         table.finished.push_back((temp_pin.id, Instant::now() + self.shared.options.temp_pin_time));
+        Finished(temp_pin.id)
+    }
+
+    /// Lets a finished temporary pin run out now.
+    pub fn expire(&self, Finished(id): Finished) {
+        let mut table = self.shared.temp_pins.lock();
+        if table.take_finished(id) {
+            table.finished.push_front((id, Instant::now()));
+        }
+    }
+
+    /// Ends a finished temporary pin like one that has failed.
+    pub fn abandon(&self, Finished(id): Finished) {
+        let mut table = self.shared.temp_pins.lock();
+        if table.take_finished(id) {
+            table.failed.push(id);
+        }
+    }
+
+    /// Returns at most `limit` roots whose DAGs are what a temporary pin holds. They have the form of `known` CIDs where
+    /// there is one.
+    pub async fn tops(&self, temp_pin: &TempPin, known: &[Cid], limit: u32) -> Result<Vec<Cid>> {
+        let query = "SELECT child, hash FROM links CROSS JOIN blocks b ON b.id = child / 8 WHERE parent = -? LIMIT +?";
+        let query = sqlx::query_as(query).bind(temp_pin.id).bind(limit).fetch_all(&self.shared.database.readers);
+        let rows: Vec<(i64, Vec<u8>)> = self.shared.run("list the blocks of an upload", query).await?;
+        let identity = |cid: &Cid| (*cid.hash(), Node::of(cid).codec);
+        let known: std::collections::HashMap<_, Cid> = known.iter().map(|cid| (identity(cid), *cid)).collect();
+        let tops = rows.into_iter().filter_map(|(id, hash)| Node::cid(id, hash));
+        Ok(tops.map(|top| known.get(&identity(&top)).copied().unwrap_or(top)).collect())
     }
 
     /// Adds whole DAGs to a temporary pin. It skips those of which the store has nothing, such as the pins that still
@@ -220,7 +281,11 @@ impl Shared {
                 id = table.last_id;
             }
             table.running.insert(id);
-            temp_pins.push(Arc::new(TempPin { id, table: self.temp_pins.clone() }));
+            temp_pins.push(Arc::new(TempPin {
+                id,
+                holds_only_own: AtomicBool::new(false),
+                table: self.temp_pins.clone(),
+            }));
         }
         table.finished.retain(|(id, _)| with_links.contains(id));
         temp_pins

@@ -25,6 +25,7 @@ const MAX_UPLOADS: usize = 10_000;
 // The keys in the table `meta` consist of one of these texts and the key of the upload.
 const TEMP_PIN: &str = "upload_pin ";
 const USED_AT: &str = "upload_used ";
+const RESERVATION: &str = "upload_reservation ";
 
 /// The uploads by their keys, in hexadecimal.
 pub(super) type Uploads = HashMap<String, Upload>;
@@ -33,6 +34,16 @@ pub(super) struct Upload {
     temp_pin: Arc<TempPin>,
     used_at: i64,
     saved_at: Option<i64>,
+    reservation: Option<u64>,
+}
+
+/// An upload that is not in use, and whose owner keeps it only as long as some reservation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReservedUpload {
+    pub key: Vec<u8>,
+    pub reservation: u64,
+    /// It has been in use so recently that its client may be reconnecting.
+    pub is_recent: bool,
 }
 
 impl Upload {
@@ -46,16 +57,26 @@ impl Store {
         self.shared.uploads.lock().contains_key(&hex::encode(key))
     }
 
-    /// Returns the temporary pin of an upload, which begins if it does not exist.
-    pub async fn upload(&self, key: &[u8]) -> Result<Arc<TempPin>> {
+    pub fn reserved_uploads(&self) -> Vec<ReservedUpload> {
+        let now = self.running_time();
+        let describe = |(key, upload): (&String, &Upload)| {
+            let is_recent = now - upload.used_at < RECONNECT_TIME;
+            Some(ReservedUpload { key: hex::decode(key).ok()?, reservation: upload.reservation?, is_recent })
+        };
+        self.shared.uploads.lock().iter().filter(|(_, upload)| !upload.is_in_use()).filter_map(describe).collect()
+    }
+
+    /// Returns the temporary pin of an upload, which begins if it does not exist. See [`ReservedUpload`].
+    pub async fn upload(&self, key: &[u8], reservation: Option<u64>) -> Result<Arc<TempPin>> {
         let key = hex::encode(key);
         let now = self.running_time();
         let (temp_pin, is_saved) = {
             let mut uploads = self.shared.uploads.lock();
-            let begin = || Upload { temp_pin: self.temp_pin(), used_at: now, saved_at: None };
+            let begin = || Upload { temp_pin: self.temp_pin(), used_at: now, saved_at: None, reservation };
             let upload = uploads.entry(key.clone()).or_insert_with(begin);
             upload.used_at = now;
-            (upload.temp_pin.clone(), upload.saved_at.is_some())
+            let earlier = std::mem::replace(&mut upload.reservation, reservation);
+            (upload.temp_pin.clone(), upload.saved_at.is_some() && earlier == reservation)
         };
         if !is_saved {
             self.save_upload(&key, temp_pin.id).await?;
@@ -67,8 +88,12 @@ impl Store {
         let work = async {
             let mut writing = self.shared.begin().await?;
             let now = self.shared.clock.stamp(&mut writing).await?;
-            let exists = self.shared.uploads.lock().get_mut(key).map(|upload| upload.saved_at = Some(now)).is_some();
-            if exists {
+            let saved = self.shared.uploads.lock().get_mut(key).map(|upload| {
+                upload.saved_at = Some(now);
+                upload.reservation
+            });
+            if let Some(reservation) = saved {
+                set(&mut writing, &format!("{RESERVATION}{key}"), reservation.unwrap_or(0).cast_signed()).await?;
                 set(&mut writing, &format!("{TEMP_PIN}{key}"), temp_pin).await?;
                 set(&mut writing, &format!("{USED_AT}{key}"), now).await?;
             }
@@ -87,8 +112,10 @@ impl Store {
         if keys.is_empty() {
             return Ok(());
         }
-        let delete = "DELETE FROM meta WHERE key IN (SELECT ?2 || value FROM json_each(?1) UNION SELECT ?3 || value FROM json_each(?1))";
-        let delete = sqlx::query(delete).bind(serde_json::json!(keys).to_string()).bind(TEMP_PIN).bind(USED_AT);
+        let delete =
+            "DELETE FROM meta WHERE key IN (SELECT p.value || k.value FROM json_each(?) k CROSS JOIN json_each(?) p)";
+        let prefixes = serde_json::json!([TEMP_PIN, USED_AT, RESERVATION]);
+        let delete = sqlx::query(delete).bind(serde_json::json!(keys).to_string()).bind(prefixes.to_string());
         self.shared.run("end an upload", delete.execute(&self.shared.database.writer)).await?;
         Ok(())
     }
@@ -168,12 +195,16 @@ impl Store {
 impl Shared {
     /// Must follow [`Shared::load_temp_pins`], whose temporary pins it takes over.
     pub(super) async fn load_uploads(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
-        let query = "SELECT substr(p.key, length(?1) + 1), p.value, u.value FROM meta p
-            CROSS JOIN meta u ON u.key = replace(p.key, ?1, ?2) WHERE p.key GLOB ?1 || '*'";
-        let rows: Vec<(String, i64, i64)> =
-            sqlx::query_as(query).bind(TEMP_PIN).bind(USED_AT).fetch_all(connection).await?;
-        let temp_pins = self.continue_temp_pins(rows.iter().map(|(_, id, _)| *id).collect());
-        let upload = |((key, _, used_at), temp_pin)| (key, Upload { temp_pin, used_at, saved_at: None });
+        let query = "SELECT substr(p.key, length(?1) + 1), p.value, u.value, nullif(r.value, 0) FROM meta p
+            CROSS JOIN meta u ON u.key = replace(p.key, ?1, ?2) LEFT JOIN meta r ON r.key = replace(p.key, ?1, ?3)
+            WHERE p.key GLOB ?1 || '*'";
+        let rows: Vec<(String, i64, i64, Option<i64>)> =
+            sqlx::query_as(query).bind(TEMP_PIN).bind(USED_AT).bind(RESERVATION).fetch_all(connection).await?;
+        let temp_pins = self.continue_temp_pins(rows.iter().map(|(_, id, ..)| *id).collect());
+        let upload = |((key, _, used_at, reservation), temp_pin)| {
+            let reservation = Option::map(reservation, i64::cast_unsigned);
+            (key, Upload { temp_pin, used_at, saved_at: None, reservation })
+        };
         *self.uploads.lock() = rows.into_iter().zip(temp_pins).map(upload).collect();
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ipfs_unixfs::{Attributes, Layout, Mtime, Profile};
 use pinfold_common::ids::peers_from_bytes;
 use pinfold_common::model::pin::{MAX_USER_ALLOCATIONS, PinOptions};
+use pinfold_common::model::reservation::MAX_DESCRIPTION_BYTES;
 use pinfold_common::{Error, Result};
 use pinfold_proto::{api, types};
 
@@ -16,7 +17,13 @@ pub(super) const STALL_DEADLINE: Duration = Duration::from_secs(120);
 
 pub(super) fn done(done: Done) -> api::Done {
     let failed = done.failed.into_iter().map(|(peer, error)| api::FailedDestination { peer: peer.to_bytes(), error });
-    api::Done { pin: done.pin.map(Into::into), root: done.root.to_bytes(), failed: failed.collect() }
+    api::Done {
+        pin: done.pin.map(Into::into),
+        root: done.root.to_bytes(),
+        failed: failed.collect(),
+        request: done.change.request,
+        earlier_request: done.change.earlier_request,
+    }
 }
 
 pub(super) fn params(options: api::AddOptions) -> Result<AddParams> {
@@ -27,6 +34,8 @@ pub(super) fn params(options: api::AddOptions) -> Result<AddParams> {
     let (pin, kept) = pin_options(options.pin.unwrap_or_default())?;
     let profile = Profile::parse(&options.profile)?;
     Ok(AddParams {
+        description: options.description[..options.description.floor_char_boundary(MAX_DESCRIPTION_BYTES)].to_owned(),
+        reports_change: options.report_change,
         placing: Placing {
             expected_bytes: options.expected_bytes,
             local: options.local,

@@ -12,6 +12,7 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::api::add_reply::Reply;
 use pinfold_proto::api::add_request::Part;
 use pinfold_proto::api::{self, add_server, entry};
+use pinfold_proto::types::{Reservation, ReservationsReply};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
@@ -39,6 +40,17 @@ impl add_server::Add for AddApi {
         };
         let params = params(options)?;
         Ok(Response::new(replies(self.0.start_add(user, ready(Ok(params)), |inputs| feed(parts, inputs)))))
+    }
+
+    async fn list_uploads(
+        &self,
+        request: Request<api::ListUploadsRequest>,
+    ) -> Result<Response<ReservationsReply>, Status> {
+        Ok(Response::new(ReservationsReply { reservations: self.0.unfinished_uploads(&user_of(&request)?).await? }))
+    }
+
+    async fn cancel_upload(&self, request: Request<api::CancelUploadRequest>) -> Result<Response<Reservation>, Status> {
+        Ok(Response::new(self.0.cancel_upload(&user_of(&request)?, request.get_ref().id).await?))
     }
 
     type UploadStream = upload::Replies;

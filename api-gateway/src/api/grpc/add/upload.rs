@@ -33,8 +33,12 @@ pub async fn run(operations: Operations, user: User, mut requests: Streaming<api
     }
     let mut params = params(start.options.unwrap_or_default())?;
     if !start.restored.is_empty() {
-        params =
-            AddParams::for_restore(start.restored, params.placing.user_allocations, params.placing.expected_bytes)?;
+        params = AddParams::for_restore(
+            start.restored,
+            params.placing.user_allocations,
+            params.placing.expected_bytes,
+            start.merge,
+        )?;
     }
     let request = BlockUpload { params, key: start.key, publish: start.publish, folder_name: start.folder_name };
     let parts = stream::try_unfold(requests, |mut requests| async move {

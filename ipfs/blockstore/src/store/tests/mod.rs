@@ -4,6 +4,7 @@ mod conversion;
 mod dags;
 mod model;
 mod rebuild;
+mod uploads;
 
 use std::fs;
 use std::path::Path;

@@ -1,0 +1,69 @@
+//! Brings back the users of a backup.
+
+use pinfold_common::Code;
+use pinfold_proto::api::{ListUsersRequest, RestoreRecordsRequest};
+use pinfold_proto::types::{Accounts, User};
+
+use crate::client::{Client, Failure, Outcome};
+use crate::output::{self, count};
+
+/// Maximum number of the missing users that a note names.
+const MAX_NAMED: usize = 10;
+
+/// Fails if `--add-users` names a user that the backup lacks.
+pub fn check(saved: &Accounts, wanted: &[String]) -> Outcome {
+    match wanted.iter().find(|name| saved.users.iter().all(|user| user.name != **name)) {
+        Some(name) => Err(Failure::local("restoring", format_args!("the backup has no user {name:?}"))),
+        None => Ok(()),
+    }
+}
+
+/// `wanted` is the value of `--add-users`, in which no name stands for all. Returns the number of restored users.
+pub async fn restore(client: &Client, saved: Accounts, wanted: Option<&[String]>) -> Outcome<usize> {
+    let mut missing = missing(client, &saved.users).await?;
+    if missing.is_empty() {
+        return Ok(0);
+    }
+    let number = saved.users.len();
+    let request = RestoreRecordsRequest { accounts: Some(saved), ..RestoreRecordsRequest::default() };
+    match client.state().restore_records(request).await.map_err(Failure::from) {
+        Ok(_) => {
+            let users = count(number, "user");
+            output::note(format_args!("restored {users} and their tokens; every request now needs credentials"));
+            return Ok(number);
+        }
+        // The cluster has users.
+        Err(Failure::Api(error)) if error.code == Code::Rejected => {}
+        Err(failure) => return Err(failure),
+    }
+
+    let Some(wanted) = wanted else {
+        let names: Vec<&str> = missing.iter().take(MAX_NAMED).map(|user| user.name.as_str()).collect();
+        output::note(format_args!(
+            "the cluster has users already, but lacks {} of the backup, such as {}; --add-users adds them",
+            count(missing.len(), "user"),
+            names.join(", ")
+        ));
+        return Ok(0);
+    };
+    missing.retain(|user| wanted.is_empty() || wanted.contains(&user.name));
+    add(client, missing).await
+}
+
+async fn add(client: &Client, users: Vec<User>) -> Outcome<usize> {
+    let request = RestoreRecordsRequest { users: users.clone(), ..RestoreRecordsRequest::default() };
+    client.state().restore_records(request).await?;
+    if !missing(client, &users).await?.is_empty() {
+        return Err(Failure::local("restoring", "this peer cannot add the users of a backup; upgrade it"));
+    }
+    output::note(format_args!("added {} with their passwords, but without their tokens", count(users.len(), "user")));
+    Ok(users.len())
+}
+
+async fn missing(client: &Client, saved: &[User]) -> Outcome<Vec<User>> {
+    if saved.is_empty() {
+        return Ok(Vec::new());
+    }
+    let present = client.accounts().list_users(ListUsersRequest {}).await?.into_inner().users;
+    Ok(saved.iter().filter(|user| present.iter().all(|other| other.name != user.name)).cloned().collect())
+}
