@@ -1,13 +1,14 @@
 //! Arguments that are a CID, or a name that stands for one.
 //!
-//! Text that parses as a CID is a CID. Otherwise, commands that read try a published name, and then the caller's own
-//! pins. Commands that change something take only the latter.
+//! Text that parses as a CID is a CID. Otherwise, commands that read try the caller's published names, the caller's pins,
+//! and then the names of other users. Commands that change something take only the caller's pins.
 
 use pinfold_common::content_address::to_cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::check_name;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
+use pinfold_proto::api::NamedReply;
 use pinfold_proto::api::{NameRequest, NamedRequest};
 use pinfold_proto::types::Pin;
 
@@ -40,6 +41,29 @@ pub enum PinArg {
 pub enum ContentArg {
     Path(ContentPath),
     Name(Unresolved),
+}
+
+/// What an argument has turned out to be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Meaning {
+    Cid,
+    OwnName,
+    OwnPin,
+    ForeignName,
+}
+
+/// A version of a published name.
+struct Published {
+    cid: Outcome<Cid>,
+    /// `None` unless the name belongs to another user, and no version was asked for.
+    foreign_owner: Option<String>,
+}
+
+/// One of the caller's pins.
+pub struct OwnPin {
+    pub cid: Cid,
+    /// The caller. `None` without authentication, and if the peer has 0.4.0.
+    pub owner: Option<String>,
 }
 
 fn resembles_cid(text: &str) -> bool {
@@ -82,26 +106,35 @@ impl PinArg {
     pub async fn to_read(&self, client: &Client) -> Outcome<Cid> {
         match self {
             PinArg::Cid(cid) => Ok(*cid),
-            PinArg::Name(name) => match published(client, &name.text).await? {
-                Some(cid) => Ok(cid),
-                None => own_pin(client, &name.text).await?.ok_or_else(|| name.not_found()),
-            },
+            PinArg::Name(name) => {
+                let published = match published(client, &name.text).await? {
+                    Some(Published { cid, foreign_owner: None }) => return cid,
+                    other => other,
+                };
+                match own_pin(client, &name.text).await? {
+                    Some(pin) => {
+                        note_hidden_name(&name.text, published);
+                        Ok(pin.cid)
+                    }
+                    None => published.ok_or_else(|| name.not_found())?.cid,
+                }
+            }
         }
     }
 
     pub async fn to_change(&self, client: &Client) -> Outcome<Cid> {
         match self {
             PinArg::Cid(cid) => Ok(*cid),
-            PinArg::Name(name) => own_pin(client, &name.text).await?.ok_or_else(|| name.not_owned()),
+            PinArg::Name(name) => Ok(own_pin(client, &name.text).await?.ok_or_else(|| name.not_owned())?.cid),
         }
     }
 }
 
 impl ContentArg {
     /// Returns `None` if there is no such name.
-    pub async fn find(&self, client: &Client) -> Outcome<Option<ContentPath>> {
+    pub async fn find(&self, client: &Client) -> Outcome<Option<(ContentPath, Meaning)>> {
         let name = match self {
-            ContentArg::Path(path) => return Ok(Some(path.clone())),
+            ContentArg::Path(path) => return Ok(Some((path.clone(), Meaning::Cid))),
             ContentArg::Name(name) => name,
         };
         let parts: Vec<&str> = name.text.split('/').collect();
@@ -109,26 +142,34 @@ impl ContentArg {
             let segments = parts[name_parts..].iter().filter(|part| !part.is_empty()).map(|part| (*part).to_owned());
             ContentPath { root, segments: segments.collect() }
         };
-        if let Some(root) = published(client, parts[0]).await? {
-            return Ok(Some(path(root, 1)));
-        }
+        let published = match published(client, parts[0]).await? {
+            Some(Published { cid, foreign_owner: None }) => return Ok(Some((path(cid?, 1), Meaning::OwnName))),
+            other => other,
+        };
 
         // The name of a pin may contain slashes too.
         let mut found: Option<(String, ContentPath)> = None;
         for count in 1..=parts.len().min(MAX_NAME_PARTS) {
             let label = parts[..count].join("/");
-            let Some(root) = own_pin(client, &label).await? else { continue };
+            let Some(OwnPin { cid: root, .. }) = own_pin(client, &label).await? else { continue };
             if let Some((other, _)) = found.replace((label.clone(), path(root, count))) {
                 return Err(name.failure(format!("it may begin with your pin {other:?} or with {label:?}; use a CID")));
             }
         }
-        Ok(found.map(|(_, path)| path))
+        match (found, published) {
+            (Some((_, found)), published) => {
+                note_hidden_name(parts[0], published);
+                Ok(Some((found, Meaning::OwnPin)))
+            }
+            (None, Some(published)) => Ok(Some((path(published.cid?, 1), Meaning::ForeignName))),
+            (None, None) => Ok(None),
+        }
     }
 
     pub async fn resolve(&self, client: &Client) -> Outcome<ContentPath> {
         match self {
             ContentArg::Path(path) => Ok(path.clone()),
-            ContentArg::Name(name) => self.find(client).await?.ok_or_else(|| name.not_found()),
+            ContentArg::Name(name) => Ok(self.find(client).await?.ok_or_else(|| name.not_found())?.0),
         }
     }
 
@@ -161,8 +202,16 @@ impl Unresolved {
     }
 }
 
+fn note_hidden_name(name: &str, published: Option<Published>) {
+    if let Some(owner) = published.and_then(|published| published.foreign_owner) {
+        output::note(format_args!(
+            "using your pin {name}; for the name that {owner} has published, write {name}@<version> (see `ctl name history {name}`)"
+        ));
+    }
+}
+
 /// `text` is a name, or `<name>@<version>`.
-async fn published(client: &Client, text: &str) -> Outcome<Option<Cid>> {
+async fn published(client: &Client, text: &str) -> Outcome<Option<Published>> {
     let numbered = text.rsplit_once('@').and_then(|(label, number)| Some((label, Some(number.parse::<u64>().ok()?))));
     let (label, number) = numbered.unwrap_or((text, None));
     if check_name(label).is_err() {
@@ -179,24 +228,25 @@ async fn published(client: &Client, text: &str) -> Outcome<Option<Cid>> {
         Some(number) => name.versions.iter().chain(&name.pending).find(|version| version.number == number),
     };
     let why = format!("the name has no such version; see `ctl name history {label}`");
-    let version = version.ok_or_else(|| Failure::local(format!("looking up {text:?}"), why))?;
-    Ok(Some(cid_from_bytes(&version.cid)?))
+    let version = version.ok_or_else(|| Failure::local(format!("looking up {text:?}"), why));
+    let cid = version.and_then(|version| Ok(cid_from_bytes(&version.cid)?));
+    Ok(Some(Published { cid, foreign_owner: (name.is_foreign && number.is_none()).then_some(name.owner) }))
 }
 
 /// Returns the caller's pin with this name. Fails if there are several.
-pub async fn own_pin(client: &Client, name: &str) -> Outcome<Option<Cid>> {
-    let pins = match client.pins().named(NamedRequest { name: name.to_owned() }).await {
+pub async fn own_pin(client: &Client, name: &str) -> Outcome<Option<OwnPin>> {
+    let NamedReply { pins, user } = match client.pins().named(NamedRequest { name: name.to_owned() }).await {
         Err(status) if status.code() == tonic::Code::Unimplemented => {
             output::note("this peer cannot look up the names of pins, because its release is older than 0.4.0");
-            Vec::new()
+            return Ok(None);
         }
         // No pin has a name that is empty or too long.
-        Err(status) if status.code() == tonic::Code::InvalidArgument => Vec::new(),
-        reply => reply?.into_inner().pins,
+        Err(status) if status.code() == tonic::Code::InvalidArgument => return Ok(None),
+        reply => reply?.into_inner(),
     };
     match &pins[..] {
         [] => Ok(None),
-        [pin] => Ok(Some(cid_from_bytes(&pin.cid)?)),
+        [pin] => Ok(Some(OwnPin { cid: cid_from_bytes(&pin.cid)?, owner: Some(user).filter(|user| !user.is_empty()) })),
         several => {
             let lines: Vec<String> = several.iter().take(MAX_LISTED_PINS).map(line).collect::<Outcome<_>>()?;
             let why = format!("several of your pins have this name; use a CID, such as:\n{}", lines.join("\n"));

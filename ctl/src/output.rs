@@ -196,8 +196,9 @@ pub fn print_status(encoding: Encoding, info: &api::GlobalPinInfo) -> Outcome {
 fn status_text(info: &api::GlobalPinInfo, style: Style) -> Outcome<String> {
     let cid = ids::cid_from_bytes(&info.cid)?.to_string();
     let mut text = cid.clone();
-    if !info.name.is_empty() {
-        let _ = write!(text, " | {}", one_line(&info.name));
+    let name = if info.name.is_empty() && style != Style::Original { &info.file_name } else { &info.name };
+    if !name.is_empty() {
+        let _ = write!(text, " | {}", one_line(name));
     }
     text.push_str(":\n");
     for peer in &info.peers {

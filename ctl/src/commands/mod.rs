@@ -43,6 +43,7 @@ mod state;
 mod status;
 mod token;
 mod up;
+mod uploads;
 mod usage;
 mod user;
 mod version;
@@ -157,6 +158,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Secret(Secret::Rotate) => secret::rotate(&global.connect().await?, encoding).await,
         Command::Rebalance(arguments) => rebalance::run(&global.connect().await?, encoding, &arguments).await,
         Command::Usage => usage::run(&global.connect().await?, encoding).await,
+        Command::Uploads(command) => uploads::run(&global.connect().await?, encoding, command).await,
         Command::Repin(command) => repin::run(&global.connect().await?, encoding, command).await,
         Command::Add(arguments) => add::run(&global.connect().await?, encoding, *arguments).await,
         Command::Publish(arguments) => publish::run(&global.connect().await?, encoding, *arguments).await,

@@ -46,6 +46,7 @@ use super::state::State;
 use super::status::Status;
 use super::token::Token;
 use super::up::Up;
+use super::uploads::Uploads;
 use super::user::User;
 use super::watch::Watch;
 use super::workers::Workers;
@@ -270,6 +271,9 @@ pub enum Command {
     Repin(Repin),
     /// Show the space that users and peers take up, the largest pins, and when the cluster will be full
     Usage,
+    /// List and cancel unfinished uploads
+    #[command(subcommand)]
+    Uploads(Uploads),
     /// Fill the peers evenly, and spread copies over the failure domains
     Rebalance(Rebalance),
     /// List and approve unpin operations that the cluster has held back as possible mistakes

@@ -35,7 +35,7 @@ pub struct Publish {
     /// Store the version and print its address, but do not move the name. `ctl name promote` does that
     #[arg(long)]
     pub preview: bool,
-    /// Publish a site even if its folder has no files
+    /// Publish a folder without files, even if it is a site, or another directory than in the last run
     #[arg(long)]
     pub force: bool,
     /// How to read a file [default: car if its name ends in .car]
@@ -56,7 +56,7 @@ pub struct Publish {
     /// How files become blocks. With unixfs-v0-2015, a version shares its blocks with what `ctl add` has stored
     #[arg(long, default_value = "unixfs-v1-2025")]
     pub profile: String,
-    /// Also read the files whose size and times have not changed since the last run. This repairs damaged copies too
+    /// Forget the last run, and read all files. This repairs damaged copies too
     #[arg(long)]
     pub rehash: bool,
     #[command(flatten)]
@@ -85,7 +85,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Out
         preview: arguments.preview,
         force: arguments.force,
         cid: stored_content(client, &arguments.content).await?.map(|cid| cid.to_bytes()).unwrap_or_default(),
-        restores: 0,
+        ..PublishName::default()
     };
 
     let prepared = prepare(client, &request).await?;
@@ -180,6 +180,7 @@ async fn send(
     if let Some(text) = summary.text().filter(|_| encoding == Encoding::Text || summary.left_out.is_surprising()) {
         output::note(text);
     }
+    name.warnings.extend(summary.left_out.warnings());
     if loses_well_known {
         name.warnings.insert(0, format!("{WELL_KNOWN} is left out; --site includes it"));
     }

@@ -22,7 +22,7 @@ pub struct Share {
     /// List the names of the pins too, so that `ctl import mirror` can bring them back. Everybody can read them
     #[arg(long)]
     pub with_names: bool,
-    /// Replace the list of an imported key, even if the cluster lacks pins of it. Keeps the present filters, unless
+    /// Replace the list of an imported key or a restored share, even if the cluster lacks pins of it. Keeps the present filters, unless
     /// others are given, and --with-names
     #[arg(long)]
     pub force: bool,

@@ -122,7 +122,8 @@ fn status_cells(info: &api::GlobalPinInfo) -> Outcome<Vec<Cell>> {
             Cell::new(format!("{status}{place}"), tone(*status))
         }
     };
-    Ok(vec![ids::cid_from_bytes(&info.cid)?.into(), count(pinned, "copy").into(), cell, (&info.name).into()])
+    let name = if info.name.is_empty() { &info.file_name } else { &info.name };
+    Ok(vec![ids::cid_from_bytes(&info.cid)?.into(), count(pinned, "copy").into(), cell, name.into()])
 }
 
 fn tone(status: TrackerStatus) -> Tone {

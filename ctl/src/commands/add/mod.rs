@@ -13,6 +13,7 @@ use pinfold_common::{Cid, ids};
 use pinfold_proto::api;
 
 use super::gateway;
+use super::pin::notes;
 use super::pin::{options, user_allocations};
 use super::wait::{self, Target};
 use crate::cli::Encoding;
@@ -31,7 +32,10 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Add) -> Outcome
         output::note(text);
     }
 
+    super::name::show::warn(&summary.left_out.warnings());
     let root = ids::cid_from_bytes(&done.root)?;
+    let file_name = if let [path] = &arguments.paths[..] { path.file_name().filter(|_| path.exists()) } else { None };
+    notes::upload(&root, &done, file_name.and_then(|name| name.to_str()));
     // A pin without allocations belongs on every peer, including those that did not store the blocks.
     let is_everywhere = done.pin.as_ref().is_some_and(|pin| pin.allocations.is_empty());
     let consequence = if is_everywhere { "the peer will fetch the blocks later" } else { "other peers store the pin" };
@@ -184,6 +188,7 @@ async fn add_options(client: &Client, arguments: &Add) -> Outcome<api::AddOption
         only_hash: arguments.only_hash,
         no_pin: !arguments.is_pinned(),
         local: arguments.local,
+        report_change: arguments.is_pinned(),
         format: arguments.format.clone(),
         ..api::AddOptions::default()
     })

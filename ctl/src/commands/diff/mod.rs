@@ -18,6 +18,7 @@ use serde::Serialize;
 use crate::cli::{ContentPath, Encoding};
 use crate::client::{Client, Failure, Outcome};
 use crate::named::ContentArg;
+use crate::named::Meaning;
 use crate::output;
 
 /// 1 and 2 mean that the command has failed.
@@ -58,7 +59,7 @@ struct DifferenceJson {
 
 #[expect(clippy::large_enum_variant, reason = "there are two for each command")]
 enum Side {
-    Cluster(ContentPath, Entry),
+    Cluster(ContentPath, Entry, Meaning),
     Local(PathBuf),
 }
 
@@ -69,13 +70,13 @@ impl Side {
         let named = text.filter(|text| !text.starts_with('/') || !path.exists()).map(str::parse::<ContentArg>);
         let Some(named) = named else { return Ok(Side::Local(path.to_owned())) };
         let named = named.map_err(|why| Failure::local(format!("reading {}", path.display()), why))?;
-        let found = match named.find(client).await? {
+        let (found, meaning) = match named.find(client).await? {
             Some(found) => found,
             None if path.exists() || path.is_absolute() => return Ok(Side::Local(path.to_owned())),
-            None => named.resolve(client).await?,
+            None => (named.resolve(client).await?, Meaning::Cid),
         };
         let (resolved, entity) = resolve(&ClusterBlocks::new(client), &found).await?;
-        Ok(Side::Cluster(found, Entry::new(resolved.cid, &entity.kind)))
+        Ok(Side::Cluster(found, Entry::new(resolved.cid, &entity.kind), meaning))
     }
 }
 
@@ -84,9 +85,9 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Diff) -> Outcom
     let walk = Walk::new(&Selection { hidden: true, ignore: arguments.ignore, ..Selection::default() })?;
     let (stored, top, folder, of_local) =
         match (Side::of(client, &arguments.old).await?, Side::of(client, &arguments.new).await?) {
-            (Side::Cluster(_, old), Side::Cluster(path, new)) => {
-                check_not_local(&arguments.old, &arguments.new)?;
-                check_not_local(&arguments.new, &arguments.old)?;
+            (Side::Cluster(old_path, old, old_meaning), Side::Cluster(path, new, new_meaning)) => {
+                check_not_local(&arguments.old, &old_path, old_meaning, &arguments.new)?;
+                check_not_local(&arguments.new, &path, new_meaning, &arguments.old)?;
                 let found = changes(blocks, Some(old), Some(new)).map_err(|error| explain(&path, error));
                 let difference = |change: ipfs_unixfs::content::Change| {
                     let kind = match (&change.old, &change.new) {
@@ -99,8 +100,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Diff) -> Outcom
                 };
                 return print_all(encoding, found.map_ok(difference)).await;
             }
-            (Side::Cluster(stored, top), Side::Local(folder)) => (stored, top, folder, Kind::Added),
-            (Side::Local(folder), Side::Cluster(stored, top)) => (stored, top, folder, Kind::Removed),
+            (Side::Cluster(stored, top, _), Side::Local(folder)) => (stored, top, folder, Kind::Added),
+            (Side::Local(folder), Side::Cluster(stored, top, _)) => (stored, top, folder, Kind::Removed),
             (Side::Local(_), Side::Local(_)) => {
                 return Err(Failure::local("comparing", "both paths are on this machine; one must be a CID or a name"));
             }
@@ -109,12 +110,15 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Diff) -> Outcom
     print_all(encoding, local::compare(blocks, stored, top, folder, walk, of_local)).await
 }
 
-/// Fails if a name probably stands for the local folder: it is on both sides, or a shell has completed it with a slash.
-/// Otherwise, the user would believe that this folder is in the cluster.
-fn check_not_local(name: &Path, other: &Path) -> Outcome {
+/// Fails if a word may stand for a local folder. Otherwise, the user would believe that this folder is in the cluster. The
+/// user's own published name stands for itself, unless it is on both sides, or a shell has completed it with a slash.
+fn check_not_local(name: &Path, found: &ContentPath, meaning: Meaning, other: &Path) -> Outcome {
     let text = name.to_string_lossy();
-    if name.exists() && (name == other || text.ends_with('/')) {
-        let why = format!("{text} is both in the cluster and on this machine; for the latter, write ./{text}");
+    let is_uncertain = matches!(meaning, Meaning::OwnPin | Meaning::ForeignName);
+    if name.exists() && (is_uncertain || name == other || text.ends_with('/')) {
+        let why = format!(
+            "{text} is both in the cluster and on this machine; for the former, write {found}, and for the latter, write ./{text}"
+        );
         return Err(Failure::local("comparing", why));
     }
     Ok(())

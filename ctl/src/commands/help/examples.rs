@@ -93,6 +93,8 @@ const EXAMPLES: &[&str] = &[
     "ctl token ls",
     "ctl token revoke 3f9a0c51d2e7",
     "ctl up --peers 3",
+    "ctl uploads ls",
+    "ctl uploads rm 3f9a0c51d2e7b844",
     "ctl usage",
     "ctl user add ann --role admin",
     "ctl user ls",

@@ -55,7 +55,9 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinAdd) -> Outc
     }
     let target = arguments.target.ok_or_else(|| Failure::local("pinning", "a CID or a path is required"))?;
     let preferred = request.user_allocations.clone();
-    let item = submit(client, super::own_target(client, &target).await?, request).await?;
+    let (content, owner) = super::own_target(client, &target).await?;
+    let item = submit(client, content, api::PinRequest { owner, ..request.clone() }).await?;
+    super::notes::expiry_of(&request, &item);
     if let Some(pin) = &item.pin
         && !pin.allocations.is_empty()
         && !output::is_original()
@@ -100,6 +102,7 @@ async fn add_file(
     };
     let list = list.map_err(|error| Failure::local(format!("reading {source}"), error))?;
     output::note(format_args!("reading {source} as {}", list.description()));
+    super::notes::expiry("the pins", options.expire_at_seconds.unwrap_or(0));
     let mut bulk = Bulk::new(client, encoding, Run::of(arguments.dry_run), "pinned");
     if arguments.result.wait {
         bulk.track_content()?;

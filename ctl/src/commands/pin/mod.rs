@@ -9,6 +9,7 @@ pub mod filter;
 pub mod follow;
 mod list_file;
 pub mod ls;
+pub mod notes;
 pub mod options;
 mod outside;
 pub mod relocate;
@@ -96,7 +97,7 @@ pub enum PinCommand {
     /// Hash every block of one or many pins on every holder, and repair the copies.
     ///
     /// Blocks that are missing or damaged are fetched from other peers. If that fails, the command names the files that
-    /// are affected. It exits with 1 unless every holder has a complete copy afterwards.
+    /// are affected. It exits with 1 unless the pin has enough copies afterwards, and all are complete.
     Verify(verify::PinVerify),
 }
 
@@ -193,14 +194,15 @@ pub fn is_kept(unpinned: &api::PinnedItem) -> bool {
     unpinned.pin.as_ref().is_some_and(|pin| pin.revision == unpinned.index)
 }
 
-/// Like [`parse_target`], but other text may be the name of one of the caller's pins.
-pub async fn own_target(client: &Client, target: &str) -> Outcome<Content> {
+/// Like [`parse_target`], but other text may be the name of one of the caller's pins. In this case, it also returns the
+/// caller, because a name stands only for the caller's own request, even if that is an administrator.
+pub async fn own_target(client: &Client, target: &str) -> Outcome<(Content, Option<String>)> {
     if Content::parse(target).is_err()
-        && let Some(cid) = own_pin(client, target).await?
+        && let Some(pin) = own_pin(client, target).await?
     {
-        return Ok(Content::Cid(cid));
+        return Ok((Content::Cid(pin.cid), pin.owner));
     }
-    parse_target(target).map_err(|failure| match failure {
+    parse_target(target).map(|content| (content, None)).map_err(|failure| match failure {
         Failure::Local { action, message } => Failure::local(
             action,
             format!("{message}; and none of your pins has the name {:?}", pinfold_common::ids::shorten(target)),

@@ -10,6 +10,7 @@ use super::{is_kept, own_target, print_result, request_key};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::PinResult;
+use crate::commands::uploads;
 use crate::commands::wait::Target;
 use crate::output;
 use pinfold_common::model::pin_filter::Condition;
@@ -60,8 +61,16 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinRm) -> Outco
 pub async fn submit(client: &Client, target: &str, purge: bool) -> Outcome<api::PinnedItem> {
     let request_key = request_key();
     let item = match own_target(client, target).await? {
-        Content::Cid(cid) => client.pins().unpin(api::UnpinRequest { cid: cid.to_bytes(), request_key, purge }).await?,
-        Content::Path(path) => client.pins().unpin_path(api::UnpinPathRequest { path, request_key, purge }).await?,
+        (Content::Cid(cid), Some(owner)) => {
+            let request = api::UnpinForRequest { cid: cid.to_bytes(), owner, request_key, purge, with_objects: false };
+            client.pins().unpin_for(request).await?
+        }
+        (Content::Cid(cid), None) => {
+            client.pins().unpin(api::UnpinRequest { cid: cid.to_bytes(), request_key, purge }).await?
+        }
+        (Content::Path(path), _) => {
+            client.pins().unpin_path(api::UnpinPathRequest { path, request_key, purge }).await?
+        }
     };
     Ok(item.into_inner())
 }
@@ -137,6 +146,9 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
     let answer = confirm(Confirm::of(arguments.force), &question, &mut std::io::stdin().lock());
     if answer.map_err(|error| Failure::local("unpinning", error))? == Answer::No {
         return Ok(());
+    }
+    if with_objects {
+        uploads::cancel_matching(client, &arguments.filter).await?;
     }
     let mut bulk = Bulk::new(client, encoding, Run::Real, "removed");
     let work = selected.remove(how, &mut bulk).await;

@@ -45,6 +45,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinSet) -> Outc
             return Err(Failure::local("changing pins", "this peer cannot change the pins of one owner; upgrade it"));
         }
     }
+    super::notes::expiry("the pins", change.expire_at_seconds.unwrap_or(0));
     let selection = Selection::new(client, &arguments.filter).await?;
     let run = Run::of(arguments.dry_run);
     let mut bulk = Bulk::new(client, encoding, run, "changed");

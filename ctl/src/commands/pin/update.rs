@@ -48,7 +48,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinUpdate) -> O
         pin_update: arguments.existing.to_change(client).await?.to_bytes(),
         ..api::PinRequest::default()
     };
-    let mut item = submit(client, content, request).await?;
+    let mut item = submit(client, content, request.clone()).await?;
+    super::notes::expiry_of(&request, &item);
     if let Some(copies) = arguments.replication {
         item = set_copies(client, &item, copies).await?;
     }

@@ -77,7 +77,9 @@ async fn verify_one(client: &Client, encoding: Encoding, cid: Cid) -> Outcome {
         bar.set_message(format!("hashed on {}", count(latest.len(), "peer")));
     }
     bar.finish_and_clear();
-    let report = Report::new(cid, latest.into_values())?;
+    let options = super::find(client, &cid).await?.and_then(|pin| pin.options);
+    let minimum = options.and_then(|options| usize::try_from(options.replication_factor_min).ok());
+    let report = Report::new(cid, minimum.unwrap_or(0), latest.into_values())?;
     match encoding {
         Encoding::Json => output::print_json(&report)?,
         Encoding::Text => output::print(&report.text())?,
@@ -88,9 +90,11 @@ async fn verify_one(client: &Client, encoding: Encoding, cid: Cid) -> Outcome {
 #[derive(Debug, Serialize)]
 struct Report {
     cid: String,
-    /// Whether every holder has a complete copy now.
+    /// Whether all wanted copies are complete now.
     ok: bool,
     complete_copies: usize,
+    /// One for each holder, but at least the minimum of the pin.
+    wanted_copies: usize,
     peers: Vec<PeerReport>,
 }
 
@@ -109,7 +113,7 @@ struct PeerReport {
 }
 
 impl Report {
-    fn new(cid: Cid, replies: impl Iterator<Item = VerifyReply>) -> Outcome<Report> {
+    fn new(cid: Cid, minimum: usize, replies: impl Iterator<Item = VerifyReply>) -> Outcome<Report> {
         let mut peers = Vec::new();
         for reply in replies {
             let copy = reply.verification.unwrap_or_default();
@@ -128,9 +132,11 @@ impl Report {
         }
         peers.sort_by(|one, other| one.peername.cmp(&other.peername));
         let complete_copies = peers.iter().filter(|peer| peer.complete).count();
+        let wanted_copies = peers.len().max(minimum);
         Ok(Report {
             cid: cid.to_string(),
-            ok: complete_copies > 0 && complete_copies == peers.len(),
+            ok: complete_copies > 0 && complete_copies == wanted_copies,
+            wanted_copies,
             complete_copies,
             peers,
         })
@@ -158,7 +164,7 @@ impl Report {
 
     fn conclusion(&self) -> String {
         let complete = self.complete_copies;
-        let all = self.peers.len();
+        let all = self.wanted_copies;
         if self.ok {
             format!("Complete copies: {complete} of {all}.")
         } else if complete > 0 {
@@ -166,7 +172,7 @@ impl Report {
                 "Complete copies: {complete} of {all}. `ctl pin explain {}` says what to do about the others.",
                 self.cid
             )
-        } else if all == 0 || self.peers.iter().any(|peer| !peer.error.is_empty()) {
+        } else if self.peers.is_empty() || self.peers.iter().any(|peer| !peer.error.is_empty()) {
             "No complete copy was found, but not every holder could be checked. Bring them back, and try again."
                 .to_owned()
         } else {

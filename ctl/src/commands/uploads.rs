@@ -1,0 +1,95 @@
+//! The commands `ctl uploads …`.
+
+use pinfold_common::Code;
+use pinfold_common::model::phrases::user_name;
+use pinfold_common::model::pin_filter::{Condition, selects};
+use pinfold_common::model::reservation::{State, charged_bytes, id_text, label, parse_id};
+use pinfold_common::time::Timestamp;
+use pinfold_proto::api::{CancelUploadRequest, ListUploadsRequest};
+use pinfold_proto::types::{Pin, Reservation};
+use serde_json::json;
+
+use crate::cli::Encoding;
+use crate::client::{Client, Failure, Outcome};
+use crate::output::{self, one_line, size_text};
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Uploads {
+    /// List large uploads that are running, interrupted ones, and blocks without a pin that count towards a quota.
+    /// Administrators see those of all users
+    Ls,
+    /// Cancel uploads, and free their space. Pins do not change
+    Rm {
+        /// As shown by `ctl uploads ls`
+        #[arg(value_name = "ID", required = true, value_parser = parse_id)]
+        ids: Vec<u64>,
+    },
+}
+
+pub async fn run(client: &Client, encoding: Encoding, command: Uploads) -> Outcome {
+    match command {
+        Uploads::Ls => ls(client, encoding).await,
+        Uploads::Rm { ids } => {
+            for id in ids {
+                cancel(client, id).await?;
+            }
+            Ok(())
+        }
+    }
+}
+
+async fn list(client: &Client) -> Outcome<Vec<Reservation>> {
+    Ok(client.add().list_uploads(ListUploadsRequest {}).await?.into_inner().reservations)
+}
+
+async fn ls(client: &Client, encoding: Encoding) -> Outcome {
+    let uploads = list(client).await?;
+    let mut table = output::List::new(encoding, &["ID", "OWNER", "STATE", "RESERVED", "CONTENT", "BEGAN", "EXPIRES"]);
+    for upload in &uploads {
+        let id = id_text(upload.id);
+        let state = State::of(upload, Timestamp::now().seconds).name();
+        let began = Timestamp::from_seconds(upload.started_seconds);
+        let expires = Timestamp::from_seconds(upload.expire_at_seconds);
+        let size = size_text(charged_bytes(upload));
+        let texts =
+            [&id, user_name(&upload.owner), state, &size, label(upload), &began.to_string(), &expires.to_string()];
+        let cells = || Ok(texts.iter().map(|text| (*text).into()).collect());
+        table.add(cells, || match encoding {
+            Encoding::Json => output::print_json(&json!({
+                "id": id, "owner": upload.owner, "state": state, "reserved": charged_bytes(upload),
+                "description": upload.description, "name": upload.name, "began": began, "expires": expires,
+            })),
+            Encoding::Text => output::print(&(one_line(&texts.join(" | ")) + "\n")),
+        })?;
+    }
+    if uploads.is_empty() && encoding == Encoding::Text {
+        output::note("there are no unfinished uploads");
+        return Ok(());
+    }
+    table.finish()
+}
+
+async fn cancel(client: &Client, id: u64) -> Outcome {
+    let upload = client.add().cancel_upload(CancelUploadRequest { id }).await?.into_inner();
+    let size = size_text(charged_bytes(&upload));
+    output::note(format_args!("cancelled the upload {} ({}, {size})", id_text(id), one_line(label(&upload))));
+    Ok(())
+}
+
+/// Cancels the uploads of the owners that match all conditions, which must be about owners.
+pub async fn cancel_matching(client: &Client, conditions: &[Condition]) -> Outcome {
+    let uploads = match list(client).await {
+        // A peer with 0.4.0 has no list.
+        Err(Failure::Api(error)) if error.code == Code::Incompatible => return Ok(()),
+        uploads => uploads?,
+    };
+    for upload in uploads {
+        if selects(conditions, &Pin { owners: vec![upload.owner], ..Pin::default() }) {
+            match cancel(client, upload.id).await {
+                Err(Failure::Api(error)) if error.code == Code::NotFound => {}
+                cancelled => cancelled?,
+            }
+        }
+    }
+    Ok(())
+}
