@@ -1,10 +1,13 @@
 //! Large folders that are added, added again, searched and verified.
 
 mod finding;
+mod getting_back;
 mod guide;
 mod late_index;
+mod meaning;
 mod offers;
 mod resuming;
+mod uploads;
 mod versions;
 
 use std::path::{Path, PathBuf};

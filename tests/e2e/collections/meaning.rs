@@ -1,0 +1,73 @@
+//! A word means the caller's own thing, and a command says what it has weakened.
+
+use pinfold_tests::cluster::TestCluster;
+
+use super::Keeper;
+use crate::users;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_another_user_does_never_changes_the_meaning_of_a_name() {
+    let cluster = users::start(1).await;
+    let ann = Keeper::named(&cluster, "ann").await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    ann.write("one/f", "ann");
+    bob.write("two/f", "bob");
+    bob.ok("ctl publish reports two").await;
+    assert_eq!(ann.ok("ctl cat reports/f").await.out, "bob");
+    let own = ann.ok("ctl add -rQ --wait --name reports one").await.out;
+    let read = ann.ok("ctl cat reports/f").await;
+    assert!(read.out == "ann" && read.errors.contains("that bob has published"), "{read:?}");
+    assert!(ann.ok("ctl status reports").await.out.contains(&own));
+    assert_eq!(ann.ok("ctl cat reports@1/f").await.out, "bob");
+    assert!(ann.ok("ctl publish reports one").await.errors.contains("belongs to bob"));
+
+    // Ann is an administrator.
+    bob.write("one/f", "ann");
+    bob.ok("ctl add -r --name precious one").await;
+    ann.ok("ctl pin add --expire-in 1h reports").await;
+    assert!(!bob.ok("ctl add -r one").await.errors.contains("expire"));
+    ann.ok("ctl pin rm reports").await;
+    assert_eq!(bob.ok("ctl cat precious/f").await.out, "ann");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_upload_says_what_it_changes_and_its_advice_takes_that_back() {
+    let cluster = TestCluster::start(1).await;
+    let keeper = Keeper::new(&cluster).await;
+    keeper.write("f", "the same bytes");
+    let cid = keeper.ok("ctl add -Q --name \"Ann's archive\" f").await.out;
+    let pin = async || cluster.rest(0).allocations().await[&cid].clone();
+    let before = pin().await;
+
+    let notes = keeper.ok("ctl add -Q --name loan --expire-in 6m f").await.errors;
+    assert!(notes.contains("6 minutes from now"), "{notes}");
+    assert!(keeper.ok("ctl add -Q f").await.errors.contains("the expiry of that pin still holds"));
+    let advice: Vec<&str> = notes.lines().filter_map(|line| Some(line.split_once("run: ")?.1)).collect();
+    assert_eq!(advice.len(), 2, "{notes}");
+    keeper.ok(&advice.join(" && ")).await;
+    let after = pin().await;
+    assert_eq!((after.name, after.expire_at), (before.name, before.expire_at));
+    assert_eq!(keeper.ok("ctl add -Q f").await.errors, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_local_folder_is_not_mistaken_for_its_pin_or_for_an_emptied_one() {
+    let cluster = TestCluster::start(1).await;
+    let keeper = Keeper::new(&cluster).await;
+    keeper.write("photos/a", "one");
+    let cid = keeper.ok("ctl add -rQ --wait photos").await.out;
+    assert!(keeper.ok("ctl status").await.out.contains("photos"));
+    keeper.write("photos/a", "two");
+    keeper.fails(&format!("ctl diff {cid} photos"), "write ./photos").await;
+    assert_eq!(keeper.run("ctl diff photos ./photos").await.code, 3);
+
+    let publish = "ctl publish --keep 1 --preserve-mtime letters photos";
+    keeper.ok(publish).await;
+    keeper.fails(&format!("mv photos disk && mkdir -p photos/mount && {publish}"), "mount its disk").await;
+    keeper.ok(&format!("{publish} --force")).await;
+    keeper.ok(&format!("mkdir photos/more && {publish}")).await;
+    let history = keeper.ok("ctl --enc json name history letters").await.out;
+    let history: serde_json::Value = serde_json::from_str(&history).unwrap();
+    let kept: Vec<_> = history["versions"].as_array().unwrap().iter().map(|version| &version["kept"]).collect();
+    assert_eq!(kept, [true, false, true], "{history}");
+}
