@@ -12,6 +12,7 @@ use super::attempt::Uploaded;
 use super::content::{Content, Reading};
 use super::folders::{Selection, Walk};
 use super::inputs::{Input, total_size};
+use super::own_key::OwnKey;
 use super::recipe::Recipe;
 use super::sending::{Sending, Source, Summary};
 use super::steps::Step;
@@ -133,10 +134,11 @@ async fn as_blocks(
     }
 
     let folder_name = match &content.inputs[..] {
-        [Input::Path { path, name }] if path.is_dir() => name.to_string_lossy().into_owned(),
+        [Input::Path { path, name }] if path.is_dir() || !is_small => name.to_string_lossy().into_owned(),
         _ => String::new(),
     };
-    let key = if is_small { Vec::new() } else { content.key().as_bytes().to_vec() };
+    let own_key = OwnKey::take(if is_small { Vec::new() } else { content.key().as_bytes().to_vec() });
+    let key = own_key.bytes.clone();
     let start = api::UploadStart { options: Some(options.clone()), key, folder_name, ..api::UploadStart::default() };
     let sending = Sending { start, needs_check: is_car };
     match sending.run(client, Source::Files(content.clone(), Reading::All), tally).await? {

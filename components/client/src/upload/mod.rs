@@ -12,6 +12,7 @@ mod content;
 mod folders;
 mod inputs;
 mod outbox;
+mod own_key;
 mod recipe;
 mod sending;
 mod site_links;

@@ -14,6 +14,7 @@ use super::attempt::Uploaded;
 use super::content::{Content, Reading};
 use super::folders::{Walk, failed};
 use super::inputs::{Input, total_size};
+use super::own_key::OwnKey;
 use super::recipe::Recipe;
 use super::sending::{Sending, Sizes, Source, Summary};
 use super::source_folder::SourceFolder;
@@ -94,9 +95,10 @@ impl Publication {
     ) -> Outcome<(Name, Summary)> {
         let Publication { publish, content, reading, .. } = self;
         let options = api::AddOptions { expected_bytes: total_bytes.unwrap_or(0), ..api::AddOptions::default() };
+        let own_key = OwnKey::take([content.key().as_bytes(), &short_hash(&publish.name)].concat());
         let start = api::UploadStart {
             options: Some(options),
-            key: [content.key().as_bytes(), &short_hash(&publish.name)].concat(),
+            key: own_key.bytes.clone(),
             publish: Some(publish.clone()),
             ..api::UploadStart::default()
         };
