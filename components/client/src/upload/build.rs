@@ -62,6 +62,25 @@ struct OpenFolder {
     has_read_entry: bool,
 }
 
+/// Reads a file, and ends early if it is no longer as `before`.
+struct WhileUnchanged<'a> {
+    file: &'a std::fs::File,
+    before: Option<&'a std::fs::Metadata>,
+    reads: u64,
+}
+
+impl Read for WhileUnchanged<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        const READS_PER_CHECK: u64 = 4;
+
+        self.reads += 1;
+        match self.before.filter(|_| self.reads.is_multiple_of(READS_PER_CHECK)) {
+            Some(before) if has_changed(before, &self.file.metadata()?) => Ok(0),
+            Some(_) | None => self.file.read(buffer),
+        }
+    }
+}
+
 /// A complete input.
 struct Top {
     name: BString,
@@ -206,8 +225,10 @@ impl<'a> Builder<'a> {
                 file => file.map_err(unreadable)?,
             };
             let before = file.metadata().map_err(unreadable)?;
+            // What is sent counts towards a quota, so a reading that will be repeated ends early.
+            let from = WhileUnchanged { file: &file, before: Some(&before).filter(|_| reading < MAX_READS), reads: 0 };
             let node =
-                self.file(&file, self.recipe.attributes(Some(&before)), || format!("reading {}", path.display()))?;
+                self.file(from, self.recipe.attributes(Some(&before)), || format!("reading {}", path.display()))?;
             if !has_changed(&before, &file.metadata().map_err(unreadable)?) {
                 let stamp = stamp.filter(|_| !has_changed(&found.metadata, &before));
                 return Ok(Some(Entry { node, stamp, unread: None }));

@@ -82,15 +82,15 @@ impl Sending {
         let mut can_continue = None;
         let mut may_be_pinned = false;
         let mut has_begun_again = false;
-        // Whether the peers keep blocks of an earlier command, which may have had other content.
+        // Whether an earlier attempt is charged too. It may have had other content, or blocks that never arrived.
         let mut has_leftovers = false;
+        let mut refusal = None;
         loop {
             let mut attempt = Attempt::new(&self.start, &mut backlog, tally);
             attempt.needs_check = self.needs_check;
             attempt.skips_files = rereadable.is_some() && reading == Reading::Changed;
             let ended = attempt.run(client).await;
-            has_leftovers |=
-                can_continue.is_none() && attempt.started.as_ref().is_some_and(|started| started.is_continued);
+            has_leftovers |= attempt.started.as_ref().is_some_and(|started| started.is_continued);
             can_continue = attempt.started.map(|started| started.can_continue).or(can_continue);
             may_be_pinned |= attempt.has_sent_end;
             let heard_at = attempt.heard_at;
@@ -111,13 +111,19 @@ impl Sending {
                     backlog = Backlog::new(content.steps(reading));
                 }
                 (Ok(_), _) => {
-                    let why =
+                    let lost =
                         "the peers have lost a part of the upload; nothing is pinned yet, so run the command again";
-                    return Err(Failure::Api(Error::unavailable(why)));
+                    let advice = "an earlier attempt counted too, and has been given up; run the command again";
+                    return Err(match refusal {
+                        Some(refusal) => with_advice(Failure::Api(refusal), advice.to_owned()),
+                        None => Failure::Api(Error::unavailable(lost)),
+                    });
                 }
                 // The peers have discarded the upload with its leftovers.
-                (Err(Failure::Api(error)), _) if error.code == Code::OverQuota && has_leftovers => {
-                    has_leftovers = false
+                (Err(Failure::Api(error)), _)
+                    if error.code == Code::OverQuota && has_leftovers && refusal.is_none() =>
+                {
+                    refusal = Some(error)
                 }
                 (Err(failure), _) if can_continue.is_none() || !may_pass(&failure) => return Err(failure),
                 (Err(failure), _) => {
