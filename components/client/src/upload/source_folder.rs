@@ -12,8 +12,8 @@ pub struct SourceFolder {
     path: PathBuf,
     /// What distinguishes it from other directories that are at the same path at other times.
     identity: String,
-    /// The file with the identity from the last run.
-    record: PathBuf,
+    /// The files with the identity from the last run: for the path as it is given, and without its links.
+    records: [PathBuf; 2],
 }
 
 impl SourceFolder {
@@ -22,14 +22,19 @@ impl SourceFolder {
         let folder = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_dir)?;
         // The inode of a deleted directory may be used again.
         let identity = format!("{} {} {:?}", folder.dev(), folder.ino(), folder.created().ok());
-        let mut key = Stamper::default();
-        key.add(std::path::absolute(path).ok()?.components().collect::<PathBuf>().as_os_str().as_encoded_bytes());
-        Some(SourceFolder { path: path.to_owned(), identity, record: CacheFile::of(key.finish())?.beside("folder") })
+        let record = |place: PathBuf| {
+            let mut key = Stamper::default();
+            key.add(place.as_os_str().as_encoded_bytes());
+            Some(CacheFile::of(key.finish())?.beside("folder"))
+        };
+        let records =
+            [record(std::path::absolute(path).ok()?.components().collect())?, record(path.canonicalize().ok()?)?];
+        Some(SourceFolder { path: path.to_owned(), identity, records })
     }
 
     /// Fails if the folder has no files, and is another directory than in the last run.
     pub fn check(&self, walk: &Walk) -> Outcome {
-        let is_another = std::fs::read_to_string(&self.record).is_ok_and(|earlier| earlier != self.identity);
+        let is_another = self.records.iter().flat_map(std::fs::read_to_string).any(|earlier| earlier != self.identity);
         // The first file ends the walk with an error. So does an entry that cannot be read, which the upload reports.
         let stop_at_file = |found: &super::Found| if found.metadata.is_dir() { Ok(()) } else { Err(Failure::Exit(0)) };
         if is_another && walk.visit(&self.path, stop_at_file).is_ok() {
@@ -42,6 +47,8 @@ impl SourceFolder {
 
     /// The cache reports it if its folder cannot be written.
     pub fn remember(&self) {
-        let _ = std::fs::write(&self.record, &self.identity);
+        for record in &self.records {
+            let _ = std::fs::write(record, &self.identity);
+        }
     }
 }
