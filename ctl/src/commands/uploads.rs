@@ -76,19 +76,23 @@ async fn cancel(client: &Client, id: u64) -> Outcome {
     Ok(())
 }
 
-/// Cancels the uploads of the owners that match all conditions, which must be about owners.
-pub async fn cancel_matching(client: &Client, conditions: &[Condition]) -> Outcome {
-    let uploads = match list(client).await {
+/// The uploads of the owners that match all conditions, which must be about owners.
+pub async fn matching(client: &Client, conditions: &[Condition]) -> Outcome<Vec<Reservation>> {
+    let mut uploads = match list(client).await {
         // A peer with 0.4.0 has no list.
-        Err(Failure::Api(error)) if error.code == Code::Incompatible => return Ok(()),
+        Err(Failure::Api(error)) if error.code == Code::Incompatible => Vec::new(),
         uploads => uploads?,
     };
+    uploads.retain(|upload| selects(conditions, &Pin { owners: vec![upload.owner.clone()], ..Pin::default() }));
+    Ok(uploads)
+}
+
+/// Ignores the uploads that have ended meanwhile.
+pub async fn cancel_all(client: &Client, uploads: &[Reservation]) -> Outcome {
     for upload in uploads {
-        if selects(conditions, &Pin { owners: vec![upload.owner], ..Pin::default() }) {
-            match cancel(client, upload.id).await {
-                Err(Failure::Api(error)) if error.code == Code::NotFound => {}
-                cancelled => cancelled?,
-            }
+        match cancel(client, upload.id).await {
+            Err(Failure::Api(error)) if error.code == Code::NotFound => {}
+            cancelled => cancelled?,
         }
     }
     Ok(())

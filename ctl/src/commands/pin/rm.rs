@@ -132,6 +132,11 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
     // Each pin object has its own labels, which a filter does not see.
     let with_objects = arguments.filter.iter().all(|condition| matches!(condition, Condition::Owner(_)));
     let how = Unpinning { purge: arguments.purge, with_objects };
+    let unfinished = if with_objects { uploads::matching(client, &arguments.filter).await? } else { Vec::new() };
+    if !unfinished.is_empty() {
+        let count = output::count(unfinished.len(), "unfinished upload");
+        output::note(format_args!("this also cancels {count}; see `ctl uploads ls`"));
+    }
     if arguments.dry_run {
         let mut selection = Selection::new(client, &arguments.filter).await?;
         let mut bulk = Bulk::new(client, encoding, Run::Dry, "removed");
@@ -147,9 +152,7 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
     if answer.map_err(|error| Failure::local("unpinning", error))? == Answer::No {
         return Ok(());
     }
-    if with_objects {
-        uploads::cancel_matching(client, &arguments.filter).await?;
-    }
+    uploads::cancel_all(client, &unfinished).await?;
     let mut bulk = Bulk::new(client, encoding, Run::Real, "removed");
     let work = selected.remove(how, &mut bulk).await;
     bulk.finish(work)
