@@ -55,9 +55,10 @@ pub fn holders(viewer: &Viewer, pin: &Pin, mut peers: Vec<PeerStatus>) -> Vec<Pe
 
 /// The status of a direct request. What happens to the rest of the content concerns only the recursive ones.
 pub fn of_root_block(peer: PeerStatus) -> PeerStatus {
+    let is_remote = TrackerStatus::from_proto(peer.status) == TrackerStatus::Remote;
     let status = match peer.has_root {
         Some(true) => TrackerStatus::Pinned,
-        Some(false) if peer.reason() == Reason::OverQuota => TrackerStatus::PinQueued,
+        Some(false) if is_remote || peer.reason() == Reason::OverQuota => TrackerStatus::PinQueued,
         Some(false) | None => return peer,
     };
     let PeerStatus { peer, peername, ipfs_id, ipfs_addresses, timestamp, .. } = peer;

@@ -63,7 +63,8 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
     let pin = types::Pin::decode(item.pin.as_slice()).unwrap_or_default();
     let is_labelled_per_user = has_several_labels(&pin);
     let fetched_blocks = running.as_ref().map_or(0, |running| running.fetched.blocks).max(item.fetched.blocks);
-    let has_root = has_both_modes(&pin).then(|| item.is_complete() || fetched_blocks > 0);
+    let wants_root = status != TrackerStatus::Remote || item.keeps_only_root();
+    let has_root = (wants_root && has_both_modes(&pin)).then(|| item.is_complete() || fetched_blocks > 0);
     let options = pin.options.unwrap_or_default();
     let created = pin.timestamp.unwrap_or_default();
     let mut info = PinInfo {
