@@ -26,12 +26,17 @@ const PROGRESS_BYTES: u64 = 256 * 1024;
 /// Memory for the inputs and events that are queued.
 pub(super) const QUEUE_BYTES: usize = 1024 * 1024;
 
-/// Returns the next input, or `None` at the end.
-pub(super) async fn next_input<S>(input: &mut S) -> Result<Option<Input>>
+/// Returns the next input, or `None` at the end. See [`Upload::stopped`].
+pub(super) async fn next_input<S>(input: &mut S, stopped: impl Future<Output = Error>) -> Result<Option<Input>>
 where
     S: Stream<Item = Result<Input>> + Unpin,
 {
-    match tokio::time::timeout(INPUT_DEADLINE, input.next()).await {
+    let next = tokio::select! {
+        biased;
+        next = tokio::time::timeout(INPUT_DEADLINE, input.next()) => next,
+        error = stopped => return Err(error),
+    };
+    match next {
         Ok(next) => next.transpose(),
         Err(_) => {
             let waited = INPUT_DEADLINE.as_secs();
@@ -64,7 +69,7 @@ where
     };
     loop {
         importer.reserve_memory().await?;
-        let Some(next) = next_input(input).await? else { break };
+        let Some(next) = next_input(input, importer.upload.stopped()).await? else { break };
         match next {
             Input::Directory { path, attributes } => importer.directory(&path, attributes).await?,
             Input::File { path, attributes } => importer.begin_file(path, attributes).await?,

@@ -59,6 +59,7 @@ pub async fn receive(
         loop {
             tokio::select! {
                 biased;
+                error = upload.stopped() => return Err(error),
                 Some(answers) = answering.next() => {
                     let (wanted, answers) = Result::map_err(answers, internal)?;
                     let _ = notices.send(Notice::Wanted(wanted)).await;

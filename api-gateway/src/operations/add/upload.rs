@@ -149,6 +149,19 @@ impl<'a> Upload<'a> {
         self.reservation.as_ref()?.terms_for_peers()
     }
 
+    /// Returns an error as soon as the upload must stop, so that this need not wait for its client.
+    pub fn stopped(&self) -> impl Future<Output = Error> + use<> {
+        let stop = self.reservation.as_ref().map(Reservation::stop);
+        async move {
+            if let Some(mut stop) = stop
+                && let Some(error) = stop.wait_for(Option::is_some).await.ok().and_then(|error| error.clone())
+            {
+                return error;
+            }
+            std::future::pending().await
+        }
+    }
+
     pub fn is_cancelled(&self) -> bool {
         self.reservation.as_ref().is_some_and(Reservation::is_cancelled)
     }

@@ -39,7 +39,7 @@ where
         stats: CarStats::default(),
         without_roots: params.without_roots,
     };
-    while let Some(entry) = next_input(input).await? {
+    while let Some(entry) = next_input(input, import.upload.stopped()).await? {
         let Input::File { path, .. } = entry else {
             return Err(Error::invalid("expected CAR file is not of type file"));
         };
@@ -85,7 +85,7 @@ impl Import<'_> {
         let in_file = |error: Error| if is_first { error } else { error.context(&name) };
         loop {
             self.reserve_memory(reader.memory_bytes()).await?;
-            match next_input(input).await? {
+            match next_input(input, self.upload.stopped()).await? {
                 Some(Input::Data(data)) => reader.feed(&data),
                 Some(Input::EndOfFile) => break,
                 Some(Input::Directory { .. } | Input::File { .. } | Input::Symlink { .. }) | None => {
