@@ -5,6 +5,7 @@ use std::collections::HashSet;
 
 use ipfs_node::Upload;
 use ipfs_node::{EmbeddedNode, Holding};
+use ipfs_unixfs::codec;
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::payer;
@@ -60,11 +61,18 @@ pub async fn begin(node: &EmbeddedNode, key: &[u8], terms: &UploadTerms) -> crat
     node.upload(key, Some(terms.reservation).filter(|id| *id != 0), holding).await
 }
 
-/// Returns for each block whether a finished pin of this user holds it.
+/// Returns for each block whether a finished pin of this user holds it. A lease names a block as raw data if it must not
+/// keep what the block links to.
 pub async fn are_pinned_by(tracker: &Tracker, node: &EmbeddedNode, cids: &[Cid], user: &str) -> Result<Vec<bool>> {
-    let holders = node.holders(cids).await?;
+    let readings = |cid: &Cid| match cid.codec() {
+        codec::RAW => {
+            [codec::RAW, codec::DAG_PB, codec::DAG_CBOR, codec::DAG_JSON].map(|read| Cid::new_v1(read, *cid.hash()))
+        }
+        _ => [*cid; 4],
+    };
+    let holders = node.holders(&cids.iter().flat_map(readings).collect::<Vec<_>>()).await?;
     let pins = select(tracker, holders.pins(), |item| belongs_to(item, Some(user))).await?;
-    Ok(holders.held_by(&pins, None))
+    Ok(holders.held_by(&pins, None).chunks(4).map(|are_held| are_held.contains(&true)).collect())
 }
 
 async fn vouch(upload: &Upload, blocks: &[Cid], positions: Vec<usize>, reply: &mut OfferReply) -> Result<()> {

@@ -146,7 +146,12 @@ impl Uploads {
             self.leases.set_upload(lease, kept.finish());
             return Ok((report, verdict));
         };
-        let tops = upload.tops(&roots).await?;
+        let tops = if is_paid(node, &roots, &report).await? { roots } else { upload.tops(&roots).await? };
+        if tops.len() >= MAX_UPLOAD_ROOTS {
+            let why =
+                format!("with a quota, an upload without a pin may have fewer than {MAX_UPLOAD_ROOTS} parts; pin it");
+            return Err(NodeError::Refused(why).into());
+        }
         kept = upload.with_dags(&tops).await?;
         let charged = self.leases.new_id();
         self.reservations.lease(charged, &tops, charge, terms.reservation).await?;
@@ -206,6 +211,10 @@ impl Uploads {
         self.retry(roots).await;
     }
 
+    pub async fn check_reservations(&self) -> error::Result<()> {
+        self.reservations.check().await
+    }
+
     /// Ends an unfinished upload, if there is one with this key.
     pub async fn end(&self, key: &[u8]) -> Result<()> {
         match self.tracker.node.embedded() {
@@ -230,6 +239,19 @@ impl Uploads {
             });
         }
     }
+}
+
+/// Whether the upload has one complete DAG, and has brought at least as many bytes as this has.
+async fn is_paid(node: &EmbeddedNode, roots: &[Cid], report: &PutReport) -> Result<bool> {
+    /// The DAG of a smaller upload is not worth a long measurement.
+    const MANY_BLOCKS: u64 = 1000;
+
+    if report.blocks < 2 {
+        return Ok(false);
+    }
+    let measuring = if report.blocks < MANY_BLOCKS { Measuring::IfQuick } else { Measuring::Always };
+    let received = node.check_received(roots, measuring).await?;
+    Ok(matches!(received, Verdict::Complete { bytes: Some(bytes) } if bytes <= report.bytes))
 }
 
 impl Received {

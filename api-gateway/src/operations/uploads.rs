@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_common::model::reservation::id_text;
+use pinfold_common::model::reservation::{id_text, is_for_blocks};
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;
@@ -47,7 +47,7 @@ impl Operations {
         let cancelled = call("cancel the upload", WRITE_DEADLINE, space.cancel(request)).await?.reservations;
         let peers = Target::members(self.cluster.as_ref());
         let ending = async {
-            for upload in cancelled.iter().filter(|upload| !upload.key.is_empty()) {
+            for upload in cancelled.iter().filter(|upload| !upload.key.is_empty() || is_for_blocks(upload)) {
                 let end = UnfinishedUploadCall { upload: upload.key.clone(), end: true };
                 join_all(peers.iter().map(|peer| self.cluster.unfinished(*peer, end.clone(), END_DEADLINE))).await;
             }

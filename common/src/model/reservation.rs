@@ -11,6 +11,8 @@ pub const RENEWAL_SECONDS: i64 = 300;
 /// An attempt that has not done so for this many seconds has probably ended with its gateway.
 pub const SILENCE_SECONDS: i64 = 2 * RENEWAL_SECONDS;
 pub const MAX_DESCRIPTION_BYTES: usize = 200;
+/// How the description of a reservation begins that is no upload. The error of a quota quotes it.
+pub const WITHOUT_A_PIN: &str = "blocks without a pin";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {

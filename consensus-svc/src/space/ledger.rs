@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pinfold_common::model::reservation::{State, id_of_key};
+use pinfold_common::model::reservation::{State, WITHOUT_A_PIN, id_of_key};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
@@ -50,7 +50,7 @@ pub async fn reserve_blocks(cluster: &Cluster, call: ReserveBlocksCall, origin: 
     check_members(&facts)?;
     let hash = ring::digest::digest(&ring::digest::SHA256, &[&call.peer_id, call.user.as_bytes()].concat());
     let id = id_of_key(hash.as_ref()).unwrap_or_default();
-    let description = format!("blocks without a pin on {}", facts.peers.name(call.peer_id()));
+    let description = format!("{WITHOUT_A_PIN} on {}", facts.peers.name(call.peer_id()));
     let as_leader = |term| {
         change(cluster, term, id, &call.user, "", |context| reserving::blocks(id, description.clone(), &call, context))
     };

@@ -74,7 +74,10 @@ impl Blocks for BlocksService {
     ) -> Result<Response<UnfinishedUploadReply>, Status> {
         let UnfinishedUploadCall { upload, end } = request.into_inner();
         if end {
-            self.0.uploads.end(&upload).await.map_err(ConnectorError::from)?;
+            match upload.is_empty() {
+                true => self.0.uploads.check_reservations().await?,
+                false => self.0.uploads.end(&upload).await.map_err(ConnectorError::from)?,
+            }
         }
         let node = self.0.node.embedded();
         let has_upload = node.is_some_and(|node| node.has_upload(&upload));

@@ -18,7 +18,7 @@ async fn commands_that_change_something_take_only_own_pins_and_ambiguity_is_an_e
     eve.fails("ctl pin rm letters", "none of your pins").await;
 
     eve.ok("for text in one two; do echo $text > a; ctl publish letters a; done").await;
-    assert_eq!(bob.ok("ctl cat letters; ctl cat letters@1").await.out, "two\none");
+    assert_eq!(bob.ok("ctl cat letters; ctl cat letters@1").await.out, "pin\none");
     bob.fails("ctl cat letters@9", "no such version").await;
     eve.fails("ctl pin rm letters", "none of your pins").await;
     bob.ok("ctl pin rm --wait letters").await;

@@ -15,7 +15,7 @@ async fn a_download_saves_all_that_it_can() {
     for name in [".ctl-get/inside", "z/last"] {
         keeper.write(&format!("box/{name}"), name);
     }
-    let cid = keeper.ok("ctl add -rHQ --wait box").await.out;
+    let cid = keeper.ok(&format!("ctl add -rHQ --wait {} box", stored::PIECE_ARGUMENTS.join(" "))).await.out;
     keeper.assert_reads_back(&cid, "box").await;
 
     assert!(stored::damage(cluster.peer(0), 2, Damage::Delete));

@@ -124,6 +124,8 @@ async fn blocks_without_a_pin_keep_nothing_else_and_count_until_they_are_pinned_
     let cid = bob.ok("ctl add -rQ --no-pin box").await.out;
     bob.upload_in("unpinned").await;
     bob.ok(&format!("ctl pin add --wait {cid}")).await;
+    bob.fill("other", 20..39);
+    bob.ok("ctl add -rQ other").await;
     bob.until_no_uploads().await;
     bob.assert_reads_back(&cid, "box").await;
 }
@@ -186,4 +188,35 @@ async fn with_kubo_blocks_without_a_pin_keep_nothing_else_either() {
     let get = Request::line(&format!("POST /api/v0/dag/get?arg={}", put.json()["Cid"]["/"].as_str().unwrap()));
     let stored = get.header("Authorization", users::BOB).send(&cluster.port(0, "api.ipfsproxy")).await.unwrap();
     assert_eq!(stored.text().trim(), document);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_without_a_pin_keeps_all_of_its_blocks_also_right_after_a_cancellation() {
+    let (cluster, bob) = with_quota(1, "30MB").await;
+    bob.fill("box", 0..3);
+    let pinned = bob.ok("ctl add -Q --wait box/000").await.out;
+    bob.ok("echo earlier | ctl add --no-pin -").await;
+    bob.ok(&format!("ctl uploads rm {}", bob.upload_in("unpinned").await["id"])).await;
+
+    let cid = bob.ok("ctl add -rQ --no-pin box").await.out;
+    bob.ok(&format!("ctl pin rm --wait {pinned}")).await;
+    as_ann(&cluster, 0, &["ipfs", "gc"], "").await;
+
+    bob.assert_reads_back(&cid, "box").await;
+    assert!(bob.upload_in("unpinned").await["reserved"].as_u64() >= Some(3 * MB));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_uploads_from_pipes_in_one_folder_have_a_reservation_each() {
+    let (_cluster, bob) = with_quota(1, "100MB").await;
+    bob.fill("box", 0..12);
+    let slow = bob.ok("(cat box/*; until test -e go; do sleep 0.1; done) | ctl add -");
+    let quick = async {
+        let id = bob.upload_in("running").await["id"].take();
+        bob.ok("cat box/001 box/000 | ctl add -").await;
+        assert_eq!(bob.uploads().await.pop().map(|upload| upload["id"].clone()), Some(id));
+        bob.write("go", "");
+    };
+    tokio::join!(slow, quick);
+    bob.until_no_uploads().await;
 }

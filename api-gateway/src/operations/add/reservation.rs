@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use pinfold_common::model::reservation::id_of_key;
+use pinfold_common::model::reservation::{WITHOUT_A_PIN, id_of_key};
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::connector::{UnfinishedUploadCall, UploadTerms};
 use pinfold_proto::consensus::reserve_call::Step;
@@ -211,7 +211,14 @@ impl Shared {
 
     /// Fails if the upload must stop.
     async fn ask(&self, step: Step) -> Result<()> {
-        let reply = self.send(step).await;
+        let mut reply = self.send(step).await;
+        if reply.as_ref().is_err_and(|error| error.code == Code::OverQuota && error.message.contains(WITHOUT_A_PIN)) {
+            // The user may have pinned these blocks a moment ago.
+            let check = UnfinishedUploadCall { upload: Vec::new(), end: true };
+            let members = self.target.members();
+            join_all(members.into_iter().map(|peer| self.target.unfinished(peer, check.clone(), PEER_DEADLINE))).await;
+            reply = self.send(step).await;
+        }
         let has_quota = self.terms.has_quota;
         let mut progress = self.progress.lock();
         progress.has_asked = true;

@@ -181,11 +181,14 @@ impl<'a> Upload<'a> {
     /// Chooses the destinations, and connects to them.
     pub async fn open(&mut self) -> Result<Opened> {
         let (placement, earlier) = place(self.context, self.params).await?;
+        let payer = payer(self.owner().map_or("", |owner| &owner.user));
+        // Blocks without a pin are charged and protected only if they are sent, so none may be skipped.
+        let sends_everything = self.no_pin && self.context.has_quota(payer);
         let all_in = |peers: &[PeerId]| placement.destinations.iter().all(|peer| peers.contains(peer));
         let opened = Opened {
             holders: placement.holders.clone(),
-            can_continue: all_in(&earlier.able),
-            is_continued: all_in(&earlier.keeping),
+            can_continue: all_in(&earlier.able) && !sends_everything,
+            is_continued: all_in(&earlier.keeping) && !sends_everything,
         };
         if opened.can_continue {
             self.key.clone_from(&self.params.upload_key);
