@@ -10,7 +10,7 @@
 //!   and `adoption.rs` takes over the pins of an earlier peer.
 //! - `upload.rs` receives uploads, checks that they are complete, and protects them with a lease. `offers.rs` says
 //!   which blocks need not be sent, and `reservations.rs` gives up what no reservation pays for.
-//! - `leases.rs` and `collection.rs` tell garbage collection what to keep. `reclaim.rs` decides when the embedded node
+//! - `leases/` and `collection.rs` tell garbage collection what to keep. `reclaim.rs` decides when the embedded node
 //!   collects by itself, and `purges/` deletes purged pins.
 //! - `data_folder.rs` tells a disk that is not mounted from a new one.
 //! - `node/`: the trait `IpfsNode`, the adapter of the embedded node, and the other peers as a source of blocks.

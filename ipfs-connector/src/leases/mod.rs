@@ -1,24 +1,25 @@
-//! Leases protect the blocks of an upload from garbage collection until the IPFS node has pinned them. Each lease is a
-//! file in `tracker/leases/` that lists the roots of one upload, so it survives a restart.
+//! Leases protect the blocks of an upload from garbage collection until the IPFS node has pinned them. Each lease has
+//! the roots of one upload. It survives a restart in the journal in `tracker/leases/`, where 0.4.0 had a file for each.
 //!
 //! This module only stores leases. `collection` decides when they end.
 
+mod journal;
+
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipfs_blockstore::StoreError;
 use ipfs_node::Finished;
 use parking_lot::Mutex;
+use pinfold_common::Cid;
+use pinfold_common::time::Timestamp;
 use tokio::task::spawn_blocking;
 
-use pinfold_common::Cid;
-use pinfold_common::files::sync_folder;
-use pinfold_common::time::Timestamp;
-
+use self::journal::{Entry, Journal};
 use crate::node::{NodeError, Result};
 
 const FOLDER: &str = "leases";
@@ -39,6 +40,8 @@ pub struct Lease {
     pub charge: Option<Charge>,
     /// What holds the blocks in an embedded node, until the process ends.
     pub upload: Option<Finished>,
+    /// Whether it is a file of 0.4.0.
+    has_file: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,14 +60,7 @@ impl Lease {
             pinned_at: None,
             charge,
             upload: None,
-        }
-    }
-
-    /// `<id>`, or `<id>.<bytes>.<user in hexadecimal>`.
-    fn file_name(&self) -> String {
-        match &self.charge {
-            Some(Charge { user, bytes }) => format!("{}.{bytes}.{}", self.id, hex::encode(user)),
-            None => self.id.to_string(),
+            has_file: false,
         }
     }
 
@@ -78,6 +74,7 @@ impl Lease {
 pub struct Leases {
     folder: Arc<Path>,
     table: Arc<Mutex<Table>>,
+    journal: Journal,
 }
 
 #[derive(Default)]
@@ -116,8 +113,14 @@ impl Leases {
     /// Reads the leases in the connector's folder. Writes nothing, so that it succeeds on a full disk.
     pub fn open(connector_folder: &Path) -> Result<Leases> {
         let folder = connector_folder.join(FOLDER);
-        let table = read_all(&folder).map_err(|error| failed(&folder, &error))?;
-        Ok(Leases { folder: folder.into(), table: Arc::new(Mutex::new(table)) })
+        let mut table = read_files(&folder).map_err(|error| failed(&folder, &error))?;
+        let (journal, entries) = Journal::open(&folder).map_err(|error| failed(&folder, &error))?;
+        for Entry { id, began_at, roots, charge } in entries {
+            let age = Duration::from_secs(u64::try_from(Timestamp::now().seconds - began_at).unwrap_or(0));
+            let charge = charge.map(|(user, bytes)| Charge { user, bytes });
+            table.insert(Lease::new(id, parse_roots(&hex::decode(roots).unwrap_or_default()), age, charge));
+        }
+        Ok(Leases { folder: folder.into(), table: Arc::new(Mutex::new(table)), journal })
     }
 
     /// Returns an ID that no other lease has had, not even before a restart.
@@ -129,9 +132,13 @@ impl Leases {
 
     /// Begins a lease, and returns once it is on disk.
     pub async fn add(&self, id: u64, roots: Vec<Vec<u8>>, charge: Option<Charge>) -> Result<()> {
-        let bytes = roots.concat();
+        let entry = Entry {
+            id,
+            began_at: Timestamp::now().seconds,
+            roots: hex::encode(roots.concat()),
+            charge: charge.clone().map(|Charge { user, bytes }| (user, bytes)),
+        };
         let lease = Lease::new(id, roots, Duration::ZERO, charge);
-        let name = lease.file_name();
         let mut evicted = Vec::new();
         {
             let mut table = self.table.lock();
@@ -142,11 +149,8 @@ impl Leases {
                 evicted.extend(table.remove(oldest));
             }
         }
-        self.delete_files(&evicted).await;
-
-        let folder = self.folder.clone();
-        let written = spawn_blocking(move || write(&folder, &name, &bytes)).await;
-        written.unwrap_or_else(|error| Err(error.into())).map_err(|error| failed(&self.folder, &error))
+        self.erase(&evicted).await;
+        self.journal.begin(entry).await.map_err(|error| failed(&self.folder, &error))
     }
 
     /// Records that the pinset contains the roots of a lease from this log index on.
@@ -186,62 +190,40 @@ impl Leases {
 
     pub async fn end(&self, ids: Vec<u64>) {
         let ended: Vec<Lease> = ids.into_iter().filter_map(|id| self.table.lock().remove(id)).collect();
-        self.delete_files(&ended).await;
+        self.erase(&ended).await;
     }
 
-    async fn delete_files(&self, leases: &[Lease]) {
-        if leases.is_empty() {
-            return;
+    async fn erase(&self, leases: &[Lease]) {
+        let ids = |has_file| leases.iter().filter(|lease| lease.has_file == has_file).map(|lease| lease.id).collect();
+        let (of_files, of_journal): (Vec<u64>, Vec<u64>) = (ids(true), ids(false));
+        if !of_journal.is_empty() {
+            self.journal.end(of_journal).await;
         }
-        let paths: Vec<PathBuf> = leases.iter().map(|lease| self.folder.join(lease.file_name())).collect();
-        let delete_files = move || {
-            for path in paths {
-                // A file that cannot be deleted becomes a lease again at the next start, and then expires.
-                let _ = fs::remove_file(path);
-            }
-        };
-        let _ = spawn_blocking(delete_files).await;
+        if !of_files.is_empty() {
+            let folder = self.folder.clone();
+            // A file that cannot be deleted becomes a lease again at the next start, and then expires.
+            let delete = move || of_files.iter().for_each(|id| drop(fs::remove_file(folder.join(id.to_string()))));
+            let _ = spawn_blocking(delete).await;
+        }
     }
 }
 
-/// Reverses [`Lease::file_name`].
-fn parse_name(name: &str) -> Option<(u64, Option<Charge>)> {
-    match name.split('.').collect::<Vec<_>>()[..] {
-        [id] => Some((id.parse().ok()?, None)),
-        [id, bytes, user] => {
-            let user = String::from_utf8(hex::decode(user).ok()?).ok()?;
-            Some((id.parse().ok()?, Some(Charge { user, bytes: bytes.parse().ok()? })))
-        }
-        _ => None,
-    }
+/// A crash can leave an incomplete list. Its upload was not acknowledged.
+fn parse_roots(mut bytes: &[u8]) -> Vec<Vec<u8>> {
+    std::iter::from_fn(|| Cid::read_bytes(&mut bytes).ok()).map(|cid| cid.to_bytes()).collect()
 }
 
-fn write(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    if !folder.exists() {
-        fs::create_dir_all(folder)?;
-        if let Some(parent) = folder.parent() {
-            sync_folder(parent)?;
-        }
-    }
-    let mut file = File::create(folder.join(name))?;
-    file.write_all(bytes)?;
-    file.sync_data()?;
-    sync_folder(folder)
-}
-
-fn read_all(folder: &Path) -> io::Result<Table> {
+/// Reads the leases of 0.4.0.
+fn read_files(folder: &Path) -> io::Result<Table> {
     let mut table = Table::default();
     if !folder.exists() {
         return Ok(table);
     }
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        let Some((id, charge)) = entry.file_name().to_str().and_then(parse_name) else { continue };
-        let bytes = fs::read(entry.path())?;
-        // A crash can leave an incomplete file. Its upload was not acknowledged.
-        let mut rest = bytes.as_slice();
-        let roots = std::iter::from_fn(|| Cid::read_bytes(&mut rest).ok()).map(|cid| cid.to_bytes()).collect();
-        table.insert(Lease::new(id, roots, entry.metadata()?.modified()?.elapsed().unwrap_or_default(), charge));
+        let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
+        table.insert(Lease { has_file: true, ..Lease::new(id, parse_roots(&fs::read(entry.path())?), age, None) });
     }
     Ok(table)
 }
@@ -269,5 +251,19 @@ mod tests {
         let found: Vec<_> = leases.select(|_| true).into_iter().map(|lease| (lease.id, lease.roots.to_vec())).collect();
         assert_eq!(found, [(kept, roots)]);
         assert!(leases.new_id() > kept);
+        assert_eq!(leases.charged_to("a.b"), 7);
+    }
+
+    #[tokio::test]
+    async fn a_file_of_0_4_0_is_a_lease_until_it_ends() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = "bafkqaaa".parse::<Cid>().unwrap().to_bytes();
+        fs::create_dir(folder.path().join(FOLDER)).unwrap();
+        fs::write(folder.path().join(FOLDER).join("17"), &root).unwrap();
+
+        let leases = Leases::open(folder.path()).unwrap();
+        assert_eq!(*leases.select(|lease| lease.id == 17)[0].roots, [root]);
+        leases.end(vec![17]).await;
+        assert!(!Leases::open(folder.path()).unwrap().has(17));
     }
 }
