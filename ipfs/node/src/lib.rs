@@ -50,7 +50,6 @@ use pinfold_base::tasks::finite;
 use pinfold_base::worker::Worker;
 use pinfold_base::{Cid, PeerId, PinMode};
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::fetched::FetchedBlocks;
@@ -228,17 +227,12 @@ fn start_upkeep(inner: &Arc<Inner>, store: Store) {
     *inner.upkeep.lock() = Some(AbortOnDropHandle::new(workers));
 }
 
-fn verify(block: Block) -> Result<Verified> {
-    Ok(Verified::check(block.cid, block.data)?)
-}
-
 impl Inner {
     /// Verifies and queues blocks. Blocks with an identity CID are not stored.
     async fn enqueue(&self, blocks: Vec<Result<Block>>, temp_pin: &Arc<TempPin>) -> Result<(PutReport, Enqueued)> {
         self.set_busy();
-        let verifying = spawn_blocking(move || blocks.into_iter().map(|block| verify(block?)).collect::<Result<_>>());
-        let mut blocks: Vec<Verified> =
-            verifying.await.map_err(|error| NodeError::Other(format!("embedded node: verify blocks: {error}")))??;
+        let checked = Verified::check_in_background(blocks.into_iter().collect::<Result<_>>()?).await;
+        let mut blocks: Vec<Verified> = checked.into_iter().collect::<Result<_, _>>()?;
         blocks.retain(|block| inline_data(block.cid()).is_none());
 
         let bytes = blocks.iter().map(|block| block.data().len() as u64).sum();

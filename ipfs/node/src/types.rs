@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::stream::BoxStream;
 use ipfs_blockstore::store::Rescued;
 use multiaddr::Multiaddr;
@@ -15,12 +14,7 @@ use crate::Result;
 /// Default time for which a new block is protected from garbage collection. Kubo has no such protection.
 pub const DEFAULT_PROTECTION: Duration = Duration::from_secs(3600);
 
-/// The data of a block, with its CID.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Block {
-    pub cid: Cid,
-    pub data: Bytes,
-}
+pub use ipfs_unixfs::Block;
 
 /// Blocks to be stored. An error in the stream aborts the operation.
 pub type Blocks = BoxStream<'static, Result<Block>>;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::Attributes;
 use super::dag::{Block, Links, Node, UnixFs, UnixFsKind, raw_block};
 use super::{CidFormat, Layout};
+use crate::many;
 
 /// In the trickle layout, a node has this many subtrees of depth 1, then the same number of depth 2, and so on.
 const TRICKLE_REPEAT: usize = 4;
@@ -43,16 +44,46 @@ impl FileBuilder {
             Tree::BalancedStart { first } => match first.take() {
                 None => *first = Some(chunk),
                 Some(earlier) => {
-                    let mut levels = vec![OpenNode::default()];
-                    for chunk in [earlier, chunk] {
-                        push_balanced(self.format, &mut levels, chunk, blocks);
-                    }
-                    self.tree = Tree::Balanced { levels };
+                    self.tree = Tree::Balanced { levels: vec![OpenNode::default()] };
+                    self.push(earlier, blocks);
+                    self.push(chunk, blocks);
                 }
             },
-            Tree::Balanced { levels } => push_balanced(self.format, levels, chunk, blocks),
+            Tree::Balanced { .. } | Tree::Trickle { .. } => self.push_leaf(self.inner_leaf(chunk), blocks),
+        }
+    }
+
+    /// Like [`push`](FileBuilder::push) for each chunk, but hashes them on all cores.
+    pub fn push_all(&mut self, mut chunks: &[Bytes], blocks: &mut Vec<Block>) {
+        while let (Tree::BalancedStart { .. }, [chunk, rest @ ..]) = (&self.tree, chunks) {
+            self.push(chunk.clone(), blocks);
+            chunks = rest;
+        }
+        let bytes = chunks.iter().map(Bytes::len).sum();
+        let leaves = many::on_all_cores(chunks, bytes, many::THREAD_BYTES, |part| {
+            part.iter().map(|chunk| self.inner_leaf(chunk.clone())).collect()
+        });
+        for leaf in leaves {
+            self.push_leaf(leaf, blocks);
+        }
+    }
+
+    /// A leaf that is not the root.
+    fn inner_leaf(&self, chunk: Bytes) -> (Block, Node) {
+        let kind = if matches!(self.tree, Tree::Trickle { .. }) { UnixFsKind::Raw } else { UnixFsKind::File };
+        leaf(self.format, kind, chunk, Attributes::default())
+    }
+
+    fn push_leaf(&mut self, (block, leaf): (Block, Node), blocks: &mut Vec<Block>) {
+        match &mut self.tree {
+            Tree::BalancedStart { .. } => unreachable!("the first chunk may be the root"),
+            Tree::Balanced { levels } => {
+                ensure_capacity(self.format, levels, 0, blocks);
+                blocks.push(block);
+                levels[0].push(leaf);
+            }
             Tree::Trickle { path } => {
-                let leaf = leaf(self.format, UnixFsKind::Raw, chunk, Attributes::default(), blocks);
+                blocks.push(block);
                 ensure_trickle_capacity(self.format, path, blocks);
                 let last = path.last_mut().unwrap_or_else(|| unreachable!("a trickle tree has a root"));
                 last.node.push(leaf);
@@ -66,7 +97,9 @@ impl FileBuilder {
         let FileBuilder { format, attributes, tree } = self;
         match tree {
             Tree::BalancedStart { first } => {
-                leaf(format, UnixFsKind::File, first.unwrap_or_default(), attributes, blocks)
+                let (block, root) = leaf(format, UnixFsKind::File, first.unwrap_or_default(), attributes);
+                blocks.push(block);
+                root
             }
             Tree::Balanced { levels } => finish_balanced(format, levels, attributes, blocks),
             Tree::Trickle { mut path } => {
@@ -111,9 +144,9 @@ impl OpenNode {
 
 /// Creates a leaf: a raw block, or a UnixFS node of type `kind`. Kubo uses `File` in the balanced layout and `Raw` in
 /// the trickle layout.
-fn leaf(format: CidFormat, kind: UnixFsKind, chunk: Bytes, attributes: Attributes, blocks: &mut Vec<Block>) -> Node {
+fn leaf(format: CidFormat, kind: UnixFsKind, chunk: Bytes, attributes: Attributes) -> (Block, Node) {
     let content_bytes = chunk.len() as u64;
-    let (block, node) = if format.raw_leaves {
+    if format.raw_leaves {
         let block = raw_block(format, chunk);
         let node = Node { cid: block.cid, content_bytes, dag_bytes: content_bytes };
         (block, node)
@@ -121,15 +154,7 @@ fn leaf(format: CidFormat, kind: UnixFsKind, chunk: Bytes, attributes: Attribute
         let data = Some(chunk).filter(|data| !data.is_empty());
         let unixfs = UnixFs { data, file_size: Some(content_bytes), ..UnixFs::new(kind) };
         Links::default().close(format, &unixfs.with(attributes), content_bytes)
-    };
-    blocks.push(block);
-    node
-}
-
-fn push_balanced(format: CidFormat, levels: &mut Vec<OpenNode>, chunk: Bytes, blocks: &mut Vec<Block>) {
-    ensure_capacity(format, levels, 0, blocks);
-    let leaf = leaf(format, UnixFsKind::File, chunk, Attributes::default(), blocks);
-    levels[0].push(leaf);
+    }
 }
 
 /// Makes sure that the open node at `depth` can take another child. A full node is completed and added to the level

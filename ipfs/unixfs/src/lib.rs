@@ -15,6 +15,7 @@ mod format;
 mod hash;
 mod link;
 mod links;
+mod many;
 mod murmur3;
 mod node;
 mod options;

@@ -9,6 +9,7 @@ use pinfold_base::{Code as ErrorCode, Error};
 use super::MAX_BLOCK_BYTES;
 use super::dag::Block;
 use super::hash::HashFunction;
+use super::many;
 
 /// A block that can never be used: its data does not match its CID, its encoding is invalid, or it exceeds a limit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,6 +42,40 @@ impl Verified {
             Ok(Verified(Block { cid, data }))
         } else {
             Err(InvalidBlock::new(&cid, "the data does not match the CID"))
+        }
+    }
+
+    /// Like [`check`](Verified::check) for each block, but faster.
+    pub fn check_all(blocks: &[Block]) -> Vec<Result<Verified, InvalidBlock>> {
+        /// A pass is most efficient with 16 blocks of the usual size.
+        const PASS_BYTES: usize = 4 * 1024 * 1024;
+
+        let is_together = many::is_together_faster();
+        let bytes = blocks.iter().map(|block| block.data.len()).sum();
+        many::on_all_cores(blocks, bytes, if is_together { PASS_BYTES } else { many::THREAD_BYTES }, |part| {
+            let are_confirmed = if is_together { many::confirm_together(part) } else { vec![false; part.len()] };
+            let check = |(block, is_confirmed): (&Block, bool)| match is_confirmed {
+                true => check_bounds(&block.cid, &block.data).map(|()| Verified(block.clone())),
+                false => Verified::check(block.cid, block.data.clone()),
+            };
+            part.iter().zip(are_confirmed).map(check).collect()
+        })
+    }
+
+    /// The same on a blocking thread, unless the blocks are so small that the switch would take longer.
+    pub async fn check_in_background(blocks: Vec<Block>) -> Vec<Result<Verified, InvalidBlock>> {
+        const MAX_QUICK_BYTES: usize = 16 * 1024;
+
+        let is_quick = blocks.iter().map(|block| block.data.len()).sum::<usize>() <= MAX_QUICK_BYTES;
+        let check = move || Verified::check_all(&blocks);
+        if is_quick {
+            return check();
+        }
+        match tokio::task::spawn_blocking(check).await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(checked) => checked,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is ending, and drops this task too.
+            Err(Err(_)) => std::future::pending().await,
         }
     }
 

@@ -23,6 +23,11 @@ const INPUT_DEADLINE: Duration = Duration::from_secs(300);
 pub const MAX_TARGET_BYTES: usize = 4096;
 /// Number of bytes between two progress events.
 const PROGRESS_BYTES: u64 = 256 * 1024;
+/// The data of a file is hashed in portions of this size, on other threads.
+const HASHED_AT_ONCE_BYTES: usize = 2 * 1024 * 1024;
+const MAX_UNHASHED_CHUNKS: usize = 1024;
+/// A file up to this size is hashed in less time than the switch to another thread would take.
+const MAX_QUICK_BYTES: u64 = 16 * 1024;
 /// Memory for the inputs and events that are queued.
 pub(super) const QUEUE_BYTES: usize = 1024 * 1024;
 
@@ -57,16 +62,8 @@ where
     S: Stream<Item = Result<Input>> + Unpin,
 {
     let memory = upload.budget().reservation();
-    let mut importer = Importer {
-        params,
-        format,
-        tree: Tree::default(),
-        file: None,
-        roots: Vec::new(),
-        blocks: Vec::new(),
-        memory,
-        upload,
-    };
+    let mut importer =
+        Importer { params, format, tree: Tree::default(), file: None, roots: Vec::new(), memory, upload };
     loop {
         importer.reserve_memory().await?;
         let Some(next) = next_input(input, importer.upload.stopped()).await? else { break };
@@ -89,9 +86,6 @@ struct Importer<'a, 'u> {
     file: Option<OpenFile>,
     /// The complete top-level entries, or the wrapping directory.
     roots: Vec<Cid>,
-    /// A buffer for blocks that are about to be sent. It is empty between two inputs, and kept only to reuse its
-    /// memory.
-    blocks: Vec<Block>,
     /// Memory that is reserved for `tree` and `file`.
     memory: Reservation,
     upload: &'a mut Upload<'u>,
@@ -101,12 +95,36 @@ struct OpenFile {
     path: BString,
     splitter: Splitter,
     builder: FileBuilder,
+    /// The chunks that the builder has not got yet, and their size.
+    chunks: Vec<Bytes>,
+    chunk_bytes: usize,
     bytes: u64,
+}
+
+impl OpenFile {
+    fn hash_chunks(&mut self) -> Vec<Block> {
+        let mut blocks = Vec::new();
+        self.builder.push_all(&std::mem::take(&mut self.chunks), &mut blocks);
+        self.chunk_bytes = 0;
+        blocks
+    }
+
+    fn finish(self) -> (Node, Vec<Block>) {
+        let OpenFile { splitter, mut builder, mut chunks, .. } = self;
+        let mut blocks = Vec::new();
+        chunks.extend(splitter.rest());
+        builder.push_all(&chunks, &mut blocks);
+        (builder.finish(&mut blocks), blocks)
+    }
+}
+
+async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Error::internal(format!("add: {error}")))
 }
 
 impl Importer<'_, '_> {
     async fn reserve_memory(&mut self) -> Result<()> {
-        let file_bytes = self.file.as_ref().map_or(0, |file| file.splitter.memory_bytes());
+        let file_bytes = self.file.as_ref().map_or(0, |file| file.splitter.memory_bytes() + file.chunk_bytes);
         let roots_bytes = self.roots.capacity() * size_of::<Cid>();
         self.memory.resize(QUEUE_BYTES + self.tree.memory_bytes() + file_bytes + roots_bytes).await
     }
@@ -140,18 +158,23 @@ impl Importer<'_, '_> {
         let splitter = Splitter::new(self.params.shape.chunker);
         let builder =
             FileBuilder::new(self.format, self.params.shape.layout, self.params.shape.stored_attributes(attributes));
-        self.file = Some(OpenFile { path, splitter, builder, bytes: 0 });
+        self.file = Some(OpenFile { path, splitter, builder, chunks: Vec::new(), chunk_bytes: 0, bytes: 0 });
         Ok(())
     }
 
     async fn data(&mut self, data: &Bytes) -> Result<()> {
-        let Some(file) = &mut self.file else {
+        let Some(mut file) = self.file.take() else {
             return Err(Error::invalid("add: received data before the start of a file"));
         };
         file.splitter.feed(data);
         while let Some(chunk) = file.splitter.next_chunk() {
-            file.builder.push(chunk, &mut self.blocks);
-            self.upload.put_all(&mut self.blocks).await?;
+            file.chunk_bytes += chunk.len();
+            file.chunks.push(chunk);
+        }
+        if file.chunk_bytes >= HASHED_AT_ONCE_BYTES || file.chunks.len() >= MAX_UNHASHED_CHUNKS {
+            let mut blocks;
+            (blocks, file) = in_background(move || (file.hash_chunks(), file)).await?;
+            self.upload.put_all(&mut blocks).await?;
         }
         let steps_before = file.bytes / PROGRESS_BYTES;
         file.bytes += data.len() as u64;
@@ -161,6 +184,7 @@ impl Importer<'_, '_> {
                 self.upload.emit(Event::Progress { name, bytes: step * PROGRESS_BYTES }).await?;
             }
         }
+        self.file = Some(file);
         Ok(())
     }
 
@@ -168,16 +192,14 @@ impl Importer<'_, '_> {
         let Some(mut file) = self.file.take() else {
             return Err(Error::invalid("add: received the end of a file that was not started"));
         };
-        if let Some(rest) = file.splitter.rest() {
-            file.builder.push(rest, &mut self.blocks);
-        }
-        let node = file.builder.finish(&mut self.blocks);
-        self.upload.put_all(&mut self.blocks).await?;
+        let (path, bytes) = (std::mem::take(&mut file.path), file.bytes);
+        let (node, mut blocks) =
+            if bytes <= MAX_QUICK_BYTES { file.finish() } else { in_background(move || file.finish()).await? };
+        self.upload.put_all(&mut blocks).await?;
         if self.params.reports.progress {
-            let name = progress_name(self.params, &file.path);
-            self.upload.emit(Event::Progress { name, bytes: file.bytes }).await?;
+            self.upload.emit(Event::Progress { name: progress_name(self.params, &path), bytes }).await?;
         }
-        self.insert(file.path, node).await
+        self.insert(path, node).await
     }
 
     async fn symlink(&mut self, path: BString, target: &[u8], attributes: Attributes) -> Result<()> {

@@ -16,6 +16,7 @@ use super::unchanged::{Known, Recorder, Stamp, Stamper};
 use crate::failure::{Failure, Outcome};
 
 const READ_BYTES: usize = 256 * 1024;
+const HASHED_AT_ONCE_BYTES: usize = 4 * 1024 * 1024;
 /// How often a file is read that changes meanwhile.
 const MAX_READS: usize = 3;
 
@@ -219,7 +220,7 @@ impl<'a> Builder<'a> {
         let path = &found.path;
         let unreadable = |error| failed(path, error);
         let mut last = None;
-        for _ in 0..MAX_READS {
+        for reading in 1..=MAX_READS {
             let file = match std::fs::File::open(path) {
                 Err(error) if has_vanished(found, &error) => return Ok(None),
                 file => file.map_err(unreadable)?,
@@ -317,6 +318,8 @@ impl<'a> Builder<'a> {
         let mut splitter = Splitter::new(self.recipe.chunker);
         let mut builder = FileBuilder::new(self.recipe.format, self.recipe.layout, attributes);
         let mut blocks = Vec::new();
+        let mut chunks = Vec::new();
+        let mut unhashed_bytes = 0;
         loop {
             let length = match from.read(&mut self.buffer) {
                 Ok(0) => break,
@@ -326,15 +329,18 @@ impl<'a> Builder<'a> {
             };
             self.outbox.count_read(length as u64);
             splitter.feed(&self.buffer[..length]);
-            while let Some(chunk) = splitter.next_chunk() {
-                builder.push(chunk, &mut blocks);
+            chunks.extend(std::iter::from_fn(|| splitter.next_chunk()));
+            unhashed_bytes += length;
+            // After a short read, the next one may take long.
+            if unhashed_bytes >= HASHED_AT_ONCE_BYTES || length < self.buffer.len() {
+                builder.push_all(&std::mem::take(&mut chunks), &mut blocks);
+                unhashed_bytes = 0;
                 blocks.drain(..).try_for_each(|block| self.outbox.block(block))?;
             }
         }
 
-        if let Some(rest) = splitter.rest() {
-            builder.push(rest, &mut blocks);
-        }
+        chunks.extend(splitter.rest());
+        builder.push_all(&chunks, &mut blocks);
         let node = builder.finish(&mut blocks);
         blocks.into_iter().try_for_each(|block| self.outbox.block(block))?;
         Ok(node)
