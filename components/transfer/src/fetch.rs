@@ -17,6 +17,9 @@ use crate::{Candidate, MAX_CIDS, Purpose, Wanted};
 /// Number of requests that fill a window, and the limits of their size.
 const REQUESTS_PER_WINDOW: u64 = 4;
 const MAX_REQUEST_BYTES: u64 = 1024 * 1024;
+/// The blocks of a request are hashed together, which is fastest with this much. From a peer that is not near, such a
+/// request would take several round trips.
+const MAX_NEAR_REQUEST_BYTES: u64 = 4 * 1024 * 1024;
 /// Maximum size of the blocks that have been requested for a reader, but not taken by it.
 const READ_BYTES: u64 = 4 * 1024 * 1024;
 /// Number of peers that are asked at the same time while no holder is known.
@@ -165,6 +168,7 @@ impl Fetch {
             self.look_for_more_holders(&group, &peer);
 
             let request_bytes = match self.purpose {
+                Purpose::Copy if peer.link.is_near() => MAX_NEAR_REQUEST_BYTES.min(peer.link.window_bytes() / 2),
                 Purpose::Copy => MAX_REQUEST_BYTES.min(peer.link.window_bytes() / REQUESTS_PER_WINDOW),
                 Purpose::Read | Purpose::PublicRead => MAX_REQUEST_BYTES,
             };

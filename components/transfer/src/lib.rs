@@ -69,6 +69,8 @@ struct Candidate {
     name: String,
     address: String,
     is_away: bool,
+    /// Whether it is the connector of this peer.
+    is_own: bool,
     link: Arc<Link>,
 }
 
@@ -108,6 +110,7 @@ impl Transfers {
                 name: if peer.name.is_empty() { peer.peer_id.to_string() } else { peer.name.clone() },
                 address: address.clone(),
                 is_away: peer.state == PeerState::Away,
+                is_own,
                 link,
             });
         }

@@ -100,6 +100,12 @@ impl Link {
         self.state.lock().window.bytes()
     }
 
+    pub fn is_near(&self) -> bool {
+        const NEAR: Duration = Duration::from_millis(10);
+
+        self.state.lock().window.round_trip().is_some_and(|time| time < NEAR)
+    }
+
     pub fn share(self: &Arc<Self>) -> Share {
         self.state.lock().fetches += 1;
         Share(self.clone())

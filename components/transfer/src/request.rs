@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::stream;
 use http_body_util::BodyExt as _;
-use ipfs_unixfs::Verified;
+use ipfs_unixfs::{Block, InvalidBlock, Verified};
 use parking_lot::Mutex;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, explain};
 use pinfold_common::rpc::line;
@@ -74,6 +75,7 @@ impl Request {
         if answer.failure.is_some() {
             return answer;
         }
+        let mut arrived = Vec::new();
         let heard_at = Arc::new(Mutex::new(Instant::now()));
         let silence = || heard_at.lock().elapsed();
         let silent = async {
@@ -82,7 +84,7 @@ impl Request {
             }
         };
         answer.failure = tokio::select! {
-            received = self.receive_on_live_connection(&mut answer.blocks, &heard_at) => {
+            received = self.receive_on_live_connection(&mut arrived, &heard_at) => {
                 received.err().map(|error| self.failure(&error.message, false))
             }
             () = silent => Some(self.failure(&format!("no answer within {:?}", line::timeout()), true)),
@@ -90,6 +92,17 @@ impl Request {
 
         if let Some(failure) = answer.failure.as_ref().filter(|_| silence() >= SLOW_FAILURE) {
             self.peer.link.timed_out(silence(), failure);
+        }
+        for checked in self.verify(arrived).await {
+            match checked.transpose() {
+                Ok(block) => answer.blocks.push(block),
+                Err(error) => {
+                    // Wrong data means that the peer has a fault, possibly on its disk.
+                    tracing::error!(peer = %self.peer.id, %error, "received an invalid block from another peer");
+                    answer.failure = Some(self.failure(&Error::from(error).message, false));
+                    break;
+                }
+            }
         }
         if !answer.blocks.is_empty() {
             let found = || answer.blocks.iter().flatten();
@@ -99,6 +112,19 @@ impl Request {
         answer
     }
 
+    /// Hashes the blocks, unless the connector of this peer has just verified them.
+    async fn verify(&self, arrived: Vec<Option<Bytes>>) -> Vec<Option<Result<Verified, InvalidBlock>>> {
+        let are_found: Vec<bool> = arrived.iter().map(Option::is_some).collect();
+        let blocks = self.cids.iter().zip(arrived).filter_map(|(cid, data)| Some(Block { cid: *cid, data: data? }));
+        let checked = if self.peer.is_own {
+            blocks.map(|block| Ok(Verified::unchanged(block.cid, block.data))).collect()
+        } else {
+            Verified::check_in_background(blocks.collect()).await
+        };
+        let mut checked = checked.into_iter();
+        are_found.into_iter().map(|is_found| is_found.then(|| checked.next()).flatten()).collect()
+    }
+
     fn failure(&self, why: &str, is_silence: bool) -> Failure {
         Failure { message: format!("{}: read blocks: {why}", self.peer.name), is_silence }
     }
@@ -106,7 +132,7 @@ impl Request {
     /// A connection that broke while it was idle shows that only when it is used.
     async fn receive_on_live_connection(
         &self,
-        blocks: &mut Vec<Option<Verified>>,
+        blocks: &mut Vec<Option<Bytes>>,
         heard_at: &Arc<Mutex<Instant>>,
     ) -> Result<()> {
         match self.receive(blocks, heard_at).await {
@@ -117,7 +143,7 @@ impl Request {
         }
     }
 
-    async fn receive(&self, blocks: &mut Vec<Option<Verified>>, heard_at: &Arc<Mutex<Instant>>) -> Result<()> {
+    async fn receive(&self, blocks: &mut Vec<Option<Bytes>>, heard_at: &Arc<Mutex<Instant>>) -> Result<()> {
         let link = self.peer.link.clone();
         let heard_at = heard_at.clone();
         let hear = move |bytes: usize| {
@@ -144,13 +170,11 @@ impl Request {
         while bytes < max_bytes + MAX_EXCESS_BYTES
             && let Some(reply) = replies.message().await.map_err(explain)?
         {
-            let cid = *self.cids.get(blocks.len()).ok_or_else(|| Error::internal("the answer has too many blocks"))?;
+            if blocks.len() == self.cids.len() {
+                return Err(Error::internal("the answer has too many blocks"));
+            }
             bytes += reply.data.len() as u64;
-            let block = reply.found.then(|| Verified::check(cid, reply.data)).transpose().inspect_err(|error| {
-                // Wrong data means that the peer has a fault, possibly on its disk.
-                tracing::error!(peer = %self.peer.id, %error, "received an invalid block from another peer");
-            })?;
-            blocks.push(block);
+            blocks.push(reply.found.then_some(reply.data));
         }
         if blocks.is_empty() {
             return Err(Error::internal("the answer is empty"));

@@ -41,6 +41,11 @@ impl Window {
         Window { bytes: FIRST_BYTES, round_trip: None, emptied_at: now, sample: Sample::at(now) }
     }
 
+    /// The time of the fastest recent answer.
+    pub fn round_trip(&self) -> Option<Duration> {
+        self.round_trip
+    }
+
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
