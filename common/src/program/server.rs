@@ -98,6 +98,7 @@ pub async fn serve(
         .layer(AudienceLayer::new(tls, members))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(crate::rpc::channel::MAX_FRAME_BYTES)
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
         .http2_max_pending_accept_reset_streams(Some(MAX_CANCELLED_STREAMS))
         .http2_keepalive_interval(Some(line::ping_interval()))

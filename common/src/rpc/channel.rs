@@ -41,6 +41,8 @@ const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// the window, all other requests on the connection stop. The window therefore has room for 64 slow readers. Streams
 /// whose readers can be slow should have connections of their own ([`Channels::separate`]).
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 64 * STREAM_WINDOW_BYTES;
+/// Each frame costs a write. A larger one would hold up other streams on a slow line for too long.
+pub const MAX_FRAME_BYTES: u32 = 64 * 1024;
 /// Prefix of the `user-agent` header. The rest of the header is the caller's wire version, which the server checks.
 pub(crate) const AGENT_PREFIX: &str = "pinfold/";
 /// Number of cached channels at which the cache is cleared.
@@ -141,6 +143,7 @@ impl Channels {
         endpoint
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_frame_size(MAX_FRAME_BYTES)
             .http2_keep_alive_interval(line::ping_interval())
             .keep_alive_timeout(line::ping_deadline())
             .keep_alive_while_idle(true)

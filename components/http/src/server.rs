@@ -448,6 +448,7 @@ fn http2_builder(limits: Limits) -> http2::Builder<TokioExecutor> {
         .max_concurrent_streams(HTTP2_MAX_STREAMS)
         .initial_stream_window_size(HTTP2_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(HTTP2_CONNECTION_WINDOW_BYTES)
+        .max_frame_size(pinfold_common::rpc::channel::MAX_FRAME_BYTES)
         .max_header_list_size(limits.header_bytes as u32);
     builder
 }
