@@ -47,8 +47,8 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens the database, or replaces it with an empty one if it is damaged. Writes nothing to an intact one, so that
-    /// this succeeds on a full disk.
+    /// Opens the database, or replaces it with an empty one if it is damaged. Writes nothing to an intact one of the
+    /// current format, so that this succeeds on a full disk.
     pub async fn open(folder: &Path, shutdown: &Shutdown) -> Result<Database> {
         if !folder.join(IS_DAMAGED).exists() && !has_damaged_header(&folder.join(FILE)) {
             let database = Database::new(folder, shutdown);
@@ -85,7 +85,17 @@ impl Database {
 
     async fn prepare(&self) -> Result<(), SchemaError> {
         let mut connection = self.writer.acquire().await?;
-        SCHEMA.prepare(&mut connection).await?;
+        match SCHEMA.prepare(&mut connection).await {
+            // A migration writes a few pages.
+            Err(SchemaError::Sqlite(error))
+                if code(&error) == Some(libsqlite3_sys::SQLITE_FULL) && self.use_reserve() =>
+            {
+                drop(connection);
+                connection = self.writer.acquire().await?;
+                SCHEMA.prepare(&mut connection).await?
+            }
+            prepared => prepared?,
+        };
         if !schema::is_intact(&mut connection).await? {
             return Err(contradiction("the definitions of the tables have changed").into());
         }

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,8 +18,7 @@ use pinfold_base::Cid;
 use pinfold_base::files::sync_folder;
 use rustix::io::Errno;
 
-use crate::key::Key;
-use crate::recent::{FileVersion, VerifiedFiles};
+use crate::key::{Checksum, Key};
 
 /// Maximum size of a block that is stored in the database. For a larger block, syncing a file costs less than writing
 /// its data twice.
@@ -39,7 +38,6 @@ pub struct BlockFiles {
     incoming: PathBuf,
     /// Name of the next file in `incoming`.
     next: AtomicU64,
-    verified: VerifiedFiles,
 }
 
 /// What a read has found.
@@ -97,7 +95,7 @@ impl BlockFiles {
             }
         }
         sync_folder(folder)?;
-        Ok(BlockFiles { blocks, incoming, next: AtomicU64::new(0), verified: VerifiedFiles::default() })
+        Ok(BlockFiles { blocks, incoming, next: AtomicU64::new(0) })
     }
 
     /// The folders are named after the third-last and second-last letters of the key, because these letters are evenly
@@ -117,31 +115,20 @@ impl BlockFiles {
         &self.incoming
     }
 
-    /// Reads and verifies a block. With `is_cache_allowed`, a file is not hashed again if that was done within the last
-    /// minute.
-    pub fn read(&self, cid: &Cid, is_cache_allowed: bool) -> io::Result<Found> {
+    /// Reads and verifies a block. The hash function of its CID decides, unless the data matches `checksum`.
+    pub fn read(&self, cid: &Cid, checksum: Option<Checksum>) -> io::Result<Found> {
         let key = Key::of(cid);
-        let read = File::open(self.path(&key)).and_then(|mut file| {
-            let version = FileVersion::of(&file.metadata()?);
-            let mut data = Vec::new();
-            file.read_to_end(&mut data)?;
-            Ok((version, data))
-        });
-        let (version, data) = match present(read) {
-            Ok(Some(read)) => read,
+        let data = match present(fs::read(self.path(&key))) {
+            Ok(Some(data)) => data,
             Ok(None) => return Ok(Found::Absent),
             Err(error) if is_unreadable(&error) => return Ok(Found::Damaged(error.to_string())),
             Err(error) => return Err(error),
         };
 
-        if is_cache_allowed && self.verified.contains(&key, version) {
+        if checksum.is_some_and(|checksum| checksum == key.checksum(&data)) {
             return Ok(Found::Intact(Verified::unchanged(*cid, data.into())));
         }
-        let found = Found::check(cid, data.into());
-        if is_cache_allowed && matches!(found, Found::Intact(_)) {
-            self.verified.add(key, version, crate::clock::now());
-        }
-        Ok(found)
+        Ok(Found::check(cid, data.into()))
     }
 
     /// The size of a block's file, if it exists.

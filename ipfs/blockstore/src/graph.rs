@@ -1,6 +1,7 @@
 //! The links between blocks, and from pins and temporary pins to blocks. All functions run in the caller's transaction.
 //!
-//! Lists are passed to SQLite as JSON, so that one prepared statement serves every length.
+//! Lists are passed to SQLite as JSON, so that one prepared statement serves every length. Each call is a trip to
+//! another thread, so some have several statements. These must take their parameters in order, without numbers.
 
 use bytes::Bytes;
 use ipfs_unixfs::{codec, inline_data, is_leaf, stored_links};
@@ -9,6 +10,7 @@ use serde_json::json;
 use sqlx::SqliteConnection;
 
 use crate::key::Key;
+use crate::lookup::{insert_blocks, number_blocks};
 use crate::running_clock::RunningClock;
 
 /// The codecs by their numbers in the IDs of nodes. `RAW` stands for all codecs without links, and the last one for all
@@ -102,24 +104,20 @@ pub async fn for_list(connection: &mut SqliteConnection, statement: &'static str
     Ok(sqlx::query(statement).bind(list).execute(connection).await?.rows_affected())
 }
 
-/// Returns the IDs of blocks, and creates the rows that do not exist. The caller must store or link these blocks.
-pub async fn block_ids(connection: &mut SqliteConnection, hashes: &str) -> sqlx::Result<Vec<i64>> {
-    for_list(connection, "INSERT OR IGNORE INTO blocks (hash) SELECT unhex(value) FROM json_each(?)", hashes).await?;
-    let query = "SELECT json_group_array(b.id ORDER BY j.key) FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value)";
-    let ids: String = sqlx::query_scalar(query).bind(hashes).fetch_one(connection).await?;
-    serde_json::from_str(&ids).map_err(|error| sqlx::Error::Decode(error.into()))
-}
-
-/// Like [`block_ids`], for nodes.
+/// Returns the IDs of nodes, and creates the rows that do not exist. The caller must store or link these nodes.
 pub async fn node_ids(connection: &mut SqliteConnection, nodes: &[&Node]) -> sqlx::Result<Vec<i64>> {
     if nodes.is_empty() {
         return Ok(Vec::new());
     }
-    let blocks = block_ids(connection, &hex_list(nodes.iter().map(|node| node.key.as_bytes()))).await?;
+    let (blocks, new_blocks) =
+        number_blocks(connection, &nodes.iter().map(|node| &node.key).collect::<Vec<_>>()).await?;
     let ids: Vec<i64> = blocks.iter().zip(nodes).map(|(block, node)| block * NODES_PER_BLOCK + node.codec).collect();
-    let create = "INSERT OR IGNORE INTO nodes (id, state, parsed)
-        SELECT value, b.size IS NOT NULL AND NOT b.damaged, value % 8 = 0 FROM json_each(?) CROSS JOIN blocks b ON b.id = value / 8";
-    for_list(connection, create, &list(&ids)).await?;
+    let create = concat!(
+        insert_blocks!(),
+        "INSERT OR IGNORE INTO nodes (id, state, parsed)
+        SELECT value, b.size IS NOT NULL AND NOT b.damaged, value % 8 = 0 FROM json_each(?) CROSS JOIN blocks b ON b.id = value / 8"
+    );
+    sqlx::query(create).bind(new_blocks).bind(list(&ids)).execute(connection).await?;
     Ok(ids)
 }
 
@@ -174,6 +172,36 @@ macro_rules! settle_some {
     };
 }
 
+macro_rules! acquire_some {
+    () => {
+        settle_some!("needed = 1", "to_acquire WHERE refs > 0 AND NOT needed", "parent")
+    };
+}
+
+macro_rules! judge_some {
+    () => {
+        settle_some!(
+            "whole = (state = 2 AND lacks = 0)",
+            "to_judge WHERE whole != (state = 2 AND lacks = 0) ORDER BY id DESC",
+            "child"
+        )
+    };
+}
+
+/// The first steps of [`settle`] in one call, which are all that a small upload or pin needs. Returns whether nothing is
+/// left.
+async fn settle_quickly(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
+    let steps = concat!(
+        acquire_some!(),
+        ";",
+        judge_some!(),
+        "; SELECT NOT EXISTS (SELECT 1 FROM nodes INDEXED BY to_acquire WHERE refs > 0 AND NOT needed)
+            AND NOT EXISTS (SELECT 1 FROM nodes INDEXED BY to_release WHERE refs = 0 AND needed)
+            AND NOT EXISTS (SELECT 1 FROM nodes INDEXED BY to_judge WHERE whole != (state = 2 AND lacks = 0))"
+    );
+    sqlx::query_scalar(steps).fetch_one(connection).await
+}
+
 /// Passes changes on through the DAGs: downwards which nodes are needed, and upwards which are whole. Returns false if
 /// some work remains for another transaction.
 ///
@@ -182,15 +210,15 @@ macro_rules! settle_some {
 /// does not hold up new pins.
 pub async fn settle(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
     const DOWNWARDS: [&str; 2] = [
-        settle_some!("needed = 1", "to_acquire WHERE refs > 0 AND NOT needed", "parent"),
+        acquire_some!(),
         // Garbage must be hashed again before it can be part of a complete copy.
         settle_some!("needed = 0, state = iif(state = 2, 1, state)", "to_release WHERE refs = 0 AND needed", "parent"),
     ];
-    const UPWARDS: [&str; 1] = [settle_some!(
-        "whole = (state = 2 AND lacks = 0)",
-        "to_judge WHERE whole != (state = 2 AND lacks = 0) ORDER BY id DESC",
-        "child"
-    )];
+    const UPWARDS: [&str; 1] = [judge_some!()];
+
+    if settle_quickly(connection).await? {
+        return Ok(true);
+    }
 
     let is_settled_downwards = repeat_each(connection, &DOWNWARDS).await?;
     let is_settled_upwards = repeat_each(connection, &UPWARDS).await?;

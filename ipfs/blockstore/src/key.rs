@@ -13,6 +13,11 @@ pub struct Key(Box<[u8]>);
 const MAX_NAME_CHARACTERS: usize = 160;
 /// Number of bits for the code of a hash function in [`function_number`].
 const LENGTH_SHIFT: u32 = 32;
+/// The length of a short key. The SQL statements contain twice this number as a literal.
+pub(crate) const SHORT_BYTES: usize = 6;
+
+/// Shows quickly that the data of a large block is what it was when its hash was checked.
+pub(crate) type Checksum = [u8; 16];
 
 impl Key {
     pub fn of(cid: &Cid) -> Key {
@@ -25,6 +30,21 @@ impl Key {
 
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
+    }
+
+    /// Nobody can choose this, although a link may name any hash. Several keys may have the same one.
+    pub(crate) fn short(&self) -> [u8; SHORT_BYTES] {
+        start_of(blake3::hash(&self.0))
+    }
+
+    /// The short key and the key, in hexadecimal.
+    pub(crate) fn for_lookup(&self) -> String {
+        hex::encode([&self.short()[..], &self.0].concat())
+    }
+
+    /// It depends on the key, so that the data and the checksum of another block do not match.
+    pub(crate) fn checksum(&self, data: &[u8]) -> Checksum {
+        start_of(blake3::keyed_hash(blake3::hash(&self.0).as_bytes(), data))
     }
 
     /// The name of the block's file: the key in lower-case base32.
@@ -47,6 +67,10 @@ impl Key {
     pub fn to_cid(&self) -> Option<Cid> {
         multihash::Multihash::from_bytes(&self.0).ok().map(|hash| Cid::new_v1(codec::RAW, hash))
     }
+}
+
+fn start_of<const BYTES: usize>(hash: blake3::Hash) -> [u8; BYTES] {
+    std::array::from_fn(|at| hash.as_bytes()[at])
 }
 
 /// The value of the column `small.function`: the code of the hash function, and above it the length of the digest if

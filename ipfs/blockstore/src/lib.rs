@@ -1,7 +1,7 @@
 //! The blocks and pins of the embedded IPFS node on disk. `docs/background/design.md` explains the design.
 //!
 //! Small blocks, the links between all blocks, and the pins are in one SQLite database. Large blocks are files. A block
-//! is kept while a pin or a temporary pin leads to it. Every block is hashed when it is read. This crate does not use
+//! is kept while a pin or a temporary pin leads to it. Every block is verified when it is read. This crate does not use
 //! the network: it reports missing and damaged blocks, and `ipfs-node` replaces them.
 //!
 //! `salvage/` reads a damaged database.
@@ -12,6 +12,7 @@ mod error;
 mod files;
 mod graph;
 pub mod key;
+mod lookup;
 mod pin_state;
 pub mod recent;
 mod running_clock;

@@ -3,11 +3,12 @@
 
 use std::collections::HashSet;
 
-use pinfold_sqlite::{IN_HEADER, Schema};
+use pinfold_sqlite::{IN_HEADER, Schema, Step};
 use sqlx::{Connection as _, SqliteConnection};
 
 /// The version also describes the files of the blocks. Format 1 had its index in another file: see `store::legacy`.
-pub const SCHEMA: Schema = Schema { version: 2, version_query: IN_HEADER, tables: TABLES, steps: &[] };
+pub const SCHEMA: Schema =
+    Schema { version: 3, version_query: IN_HEADER, tables: TABLES, steps: &[Step { from: 2, statements: FROM_2 }] };
 
 /// Whether a database has all tables, indexes and triggers as [`SCHEMA`] defines them, each in its own place. They are
 /// stored as text, in which a wrong byte can have a meaning too.
@@ -34,8 +35,67 @@ async fn definitions(connection: &mut SqliteConnection) -> sqlx::Result<HashSet<
     Ok(texts.iter().map(words).collect())
 }
 
+macro_rules! blocks_table {
+    () => {
+        "CREATE TABLE blocks (
+  id INTEGER PRIMARY KEY,
+  hash BLOB NOT NULL,
+  size INTEGER,                              -- NULL: only links to the block are known
+  small INTEGER,                             -- NULL: the data is in a file
+  damaged INTEGER NOT NULL DEFAULT 0,
+  checked_at INTEGER NOT NULL DEFAULT 0,     -- when it was last hashed
+  holds INTEGER NOT NULL DEFAULT 0,          -- how many of its nodes are needed
+  released_at INTEGER NOT NULL DEFAULT 0,    -- since when it is garbage; 0: nobody wants it back; -1: purged
+  removed INTEGER NOT NULL DEFAULT 0,        -- whether it became garbage because a pin was removed
+  short_key BLOB,                            -- NULL: the row is from format 2
+  checksum BLOB)"
+    };
+}
+
+macro_rules! old_hashes_index {
+    () => {
+        "CREATE UNIQUE INDEX old_hashes ON blocks (hash) WHERE short_key IS NULL"
+    };
+}
+
+/// See [`crate::lookup`].
+macro_rules! short_keys_table {
+    () => {
+        "
+CREATE TABLE short_keys (merged INTEGER, short_key BLOB, block INTEGER, PRIMARY KEY (merged, short_key, block)) WITHOUT ROWID;
+CREATE TRIGGER key_added AFTER INSERT ON blocks BEGIN
+  INSERT OR IGNORE INTO short_keys VALUES (0, new.short_key, new.id);
+END;
+CREATE TRIGGER key_deleted AFTER DELETE ON blocks BEGIN
+  DELETE FROM short_keys WHERE merged IN (0, 1) AND short_key = old.short_key AND block = old.id;
+END;
+PRAGMA user_version = 3;
+"
+    };
+}
+
+/// Changes only definitions, so it takes neither time nor space. Rows without the new columns have NULL in them. The
+/// index of the former `UNIQUE` constraint therefore has exactly the entries of the index `old_hashes`.
+const FROM_2: &str = concat!(
+    "PRAGMA writable_schema = ON;
+    UPDATE sqlite_schema SET sql = '",
+    blocks_table!(),
+    "' WHERE name = 'blocks';
+    UPDATE sqlite_schema SET name = 'old_hashes', sql = '",
+    old_hashes_index!(),
+    "' WHERE name = 'sqlite_autoindex_blocks_1';
+    PRAGMA writable_schema = RESET;",
+    short_keys_table!()
+);
+
 /// In these tables, "lease" means a temporary pin. `released_at` and `touched_at` are times of the running clock.
-const TABLES: &str = "
+const TABLES: &str = concat!(
+    blocks_table!(),
+    ";",
+    old_hashes_index!(),
+    ";",
+    short_keys_table!(),
+    "
 CREATE TABLE meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
 
 CREATE TABLE totals (blocks, bytes, file_bytes, garbage_bytes, damaged);
@@ -45,16 +105,6 @@ INSERT INTO totals VALUES (0, 0, 0, 0, 0);
 -- IDs are not used again, because a block may still name a row that the disk has lost.
 CREATE TABLE small (id INTEGER PRIMARY KEY AUTOINCREMENT, function INTEGER NOT NULL, data BLOB NOT NULL);
 
-CREATE TABLE blocks (
-  id INTEGER PRIMARY KEY,
-  hash BLOB NOT NULL UNIQUE,
-  size INTEGER,                              -- NULL: only links to the block are known
-  small INTEGER,                             -- NULL: the data is in a file
-  damaged INTEGER NOT NULL DEFAULT 0,
-  checked_at INTEGER NOT NULL DEFAULT 0,     -- when it was last hashed
-  holds INTEGER NOT NULL DEFAULT 0,          -- how many of its nodes are needed
-  released_at INTEGER NOT NULL DEFAULT 0,    -- since when it is garbage; 0: nobody wants it back; -1: purged
-  removed INTEGER NOT NULL DEFAULT 0);       -- whether it became garbage because a pin was removed
 CREATE INDEX garbage ON blocks (released_at) WHERE holds = 0 AND size IS NOT NULL;
 CREATE INDEX damage ON blocks (id) WHERE damaged;
 
@@ -142,6 +192,39 @@ WHEN new.whole != old.whole AND EXISTS (SELECT 1 FROM links WHERE child = new.id
   UPDATE nodes SET lacks = lacks - new.whole + old.whole
     WHERE id IN (SELECT parent FROM links WHERE child = new.id AND parent > 0);
 END;
+"
+);
 
-PRAGMA user_version = 2;
-";
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::Key;
+    use crate::lookup::block_ids;
+
+    #[tokio::test]
+    async fn format_2_keeps_its_rows_and_its_index() {
+        let new_parts = concat!(blocks_table!(), ";", old_hashes_index!(), ";", short_keys_table!());
+        let old_parts =
+            "CREATE TABLE blocks (id INTEGER PRIMARY KEY, hash BLOB NOT NULL UNIQUE, size INTEGER, small INTEGER,
+            damaged INTEGER NOT NULL DEFAULT 0, checked_at INTEGER NOT NULL DEFAULT 0, holds INTEGER NOT NULL DEFAULT 0,
+            released_at INTEGER NOT NULL DEFAULT 0, removed INTEGER NOT NULL DEFAULT 0);
+            INSERT INTO blocks (id, hash) VALUES (7, x'01'), (8, x'02');
+            PRAGMA user_version = 2;";
+        let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
+        sqlx::raw_sql(sqlx::AssertSqlSafe(TABLES.replace(new_parts, old_parts)))
+            .execute(&mut connection)
+            .await
+            .unwrap();
+
+        SCHEMA.prepare(&mut connection).await.unwrap();
+
+        assert!(is_intact(&mut connection).await.unwrap());
+        let [old, new] = [1, 3].map(|byte| Key::from_bytes(vec![byte]));
+        for _ in 0..2 {
+            assert_eq!(block_ids(&mut connection, &[&new, &old, &new]).await.unwrap(), [9, 7, 9]);
+        }
+        sqlx::query("DELETE FROM blocks WHERE id = 8").execute(&mut connection).await.unwrap();
+        let verdict: String = sqlx::query_scalar("PRAGMA integrity_check").fetch_one(&mut connection).await.unwrap();
+        assert_eq!(verdict, "ok");
+    }
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, BoxStream, FuturesOrdered, ReadyChunks, SelectAll, StreamExt as _};
 use ipfs_blockstore::stack::CidStack;
-use ipfs_blockstore::store::{Presence, Reader};
+use ipfs_blockstore::store::Presence;
 use ipfs_network::exchange::{Streamed, Want};
 use ipfs_unixfs::{Verified, check_codec_known, codec, stored_links};
 use pinfold_base::byte_rate::ByteRate;
@@ -256,7 +256,7 @@ fn read(inner: &Inner, root: Cid, cids: Vec<Cid>, before: Presence) -> Groups<'_
         }
         let store = inner.store.clone();
         let wanted = cids.clone();
-        let run = match spawn_query(async move { store.get_run(&wanted, Reader::Member).await }).await {
+        let run = match spawn_query(async move { store.hash_run(&wanted).await }).await {
             Ok(run) => run,
             Err(error) => return Some((stream::iter([Err(error)]).boxed(), None)),
         };

@@ -48,7 +48,11 @@ async fn pin(inner: &Inner, request: PinAdd, report: &(dyn Fn(PinEvent) + Sync))
     }
 
     let _running = inner.running(cid);
-    store.pin_started(&cid, mode).await?;
+    if row.is_some() {
+        store.pin_started(&cid, mode).await?;
+    } else if store.try_pin(&cid, mode).await? {
+        return Ok(PinProgress::default());
+    }
     let progress = if state.is(mode) {
         // Whoever pins something again has doubts about it, so the index is not trusted.
         let blocks = DiskBlocks::new(inner);

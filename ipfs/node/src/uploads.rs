@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use ipfs_blockstore::store::{Finished, Holding, ReservedUpload};
-use ipfs_blockstore::store::{Holders, Presence, QUICK_LINKS, Reader, TempPin};
+use ipfs_blockstore::store::{Holders, Presence, QUICK_LINKS, TempPin};
 use ipfs_unixfs::{MAX_UPLOAD_ROOTS, codec};
 use ipfs_unixfs::{Verified, inline_data, stored_links};
 use pinfold_base::Cid;
@@ -148,7 +148,7 @@ impl Upload {
         let mut left = present.as_slice();
         while !left.is_empty() {
             let wanted: Vec<Cid> = left.iter().map(|at| cids[*at]).collect();
-            let run = store.get_run(&wanted, Reader::Member).await?;
+            let run = store.hash_run(&wanted).await?;
             let (read, rest) = left.split_at(run.len());
             left = rest;
             for (at, block) in read.iter().zip(run) {

@@ -13,11 +13,12 @@ use serde_json::json;
 use sqlx::SqliteConnection;
 
 use super::put::Origin;
-use super::{PinRow, Reader, Shared, Store, to_the_end};
+use super::{PinRow, Shared, Store, to_the_end};
 use crate::database::{set, setting};
 use crate::files::{BlockFiles, MAX_SMALL_BYTES};
-use crate::graph::{self, Node, for_list, hex_list, list};
+use crate::graph::{self, Node, for_list, list};
 use crate::key::Key;
+use crate::lookup::{block_id, block_ids, key_list};
 use crate::{Result, StoreError};
 
 /// Number of blocks or pins in one step.
@@ -182,9 +183,13 @@ impl Store {
 
     /// Returns those of the keys that the index does not know as large files, with the sizes of their files.
     async fn unknown_files(&self, keys: &[Key]) -> sqlx::Result<Vec<(Key, Option<u64>)>> {
-        let query = "SELECT unhex(j.value) FROM json_each(?) j LEFT JOIN blocks b ON b.hash = unhex(j.value)
-            WHERE b.size IS NULL OR b.small IS NOT NULL OR b.size <= ?";
-        let hashes = hex_list(keys.iter().map(Key::as_bytes));
+        let query = concat!(
+            "SELECT unhex(substr(j.value, 13)) FROM json_each(?) j LEFT JOIN blocks b ON b.id = ",
+            block_id!("j.value"),
+            "
+            WHERE b.size IS NULL OR b.small IS NOT NULL OR b.size <= ?"
+        );
+        let hashes = key_list(keys.iter());
         let query = sqlx::query_scalar(query).bind(hashes).bind(MAX_SMALL_BYTES as i64);
         let unknown: Vec<Vec<u8>> = query.fetch_all(&self.shared.database.readers).await?;
         let unknown: Vec<Key> = unknown.into_iter().map(Key::from_bytes).collect();
@@ -197,8 +202,9 @@ impl Store {
         let mut found = self.shared.blocking(move |files| with_sizes(files, keys)).await?;
         found.retain(|(_, size)| size.is_some());
 
-        let hashes = hex_list(found.iter().map(|(key, _)| key.as_bytes()));
-        let ids = graph::block_ids(&mut writing, &hashes).await?;
+        let keys: Vec<&Key> = found.iter().map(|(key, _)| key).collect();
+        let ids = block_ids(&mut writing, &keys).await?;
+        self.shared.merging.advance(&mut writing, ids.len() as u64, self.shared.usage().blocks).await?;
         let rows: Vec<_> = ids.iter().zip(&found).map(|(id, (_, size))| json!([id, size])).collect();
         let update = "UPDATE blocks SET size = j.value ->> 1, damaged = 0, released_at = iif(holds, 0, ?2)
                 FROM json_each(?1) j WHERE blocks.id = j.value ->> 0 AND size IS NULL";
@@ -211,7 +217,7 @@ impl Store {
     async fn read_all(&self, mut cids: &[Cid]) -> Result<Vec<Verified>> {
         let mut blocks = Vec::new();
         while !cids.is_empty() {
-            let run = self.get_run(cids, Reader::Member).await?;
+            let run = self.hash_run(cids).await?;
             cids = &cids[run.len().max(1)..];
             blocks.extend(run.into_iter().flatten());
         }

@@ -221,7 +221,8 @@ async fn clear_rows(connection: &mut SqliteConnection, ids: &[i64]) -> sqlx::Res
         "DELETE FROM links WHERE parent IN (SELECT n.id FROM json_each(?) j CROSS JOIN nodes n ON n.id BETWEEN j.value * 8 AND j.value * 8 + 7)",
         "UPDATE nodes SET parsed = (id % 8 = 0), lease = NULL WHERE id IN
             (SELECT n.id FROM json_each(?) j CROSS JOIN nodes n ON n.id BETWEEN j.value * 8 AND j.value * 8 + 7)",
-        "UPDATE blocks SET size = NULL, small = NULL, damaged = 0, checked_at = 0, released_at = 0, removed = 0
+        "UPDATE blocks SET size = NULL, small = NULL, damaged = 0, checked_at = 0, released_at = 0, removed = 0,
+            checksum = NULL
             WHERE id IN (SELECT value FROM json_each(?))",
     ] {
         for_list(connection, statement, &list(ids)).await?;

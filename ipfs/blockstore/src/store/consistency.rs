@@ -9,17 +9,22 @@ use super::{Presence, Store};
 use crate::Result;
 use crate::database::contradiction;
 use crate::files::MAX_SMALL_BYTES;
-use crate::graph::{NODES_PER_BLOCK, hex_list};
+use crate::graph::NODES_PER_BLOCK;
 use crate::key::{Key, hash_function};
+use crate::lookup::{block_id, key_list};
 
 /// The function and the data in the row that a block names, and the hash of the block.
 type Place = (Option<i64>, Option<Vec<u8>>, Vec<u8>);
 
 /// Fails if the data of one of these blocks is wrong because its row leads to the wrong place.
 pub(super) async fn check_places(connection: &mut SqliteConnection, keys: &[Key]) -> sqlx::Result<()> {
-    let query = "SELECT s.function, s.data, b.hash FROM json_each(?1) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
-        LEFT JOIN small s ON s.id = b.small WHERE b.small IS NOT NULL OR (b.size <= ?2 AND b.checked_at > 0)";
-    let query = sqlx::query_as(query).bind(hex_list(keys.iter().map(Key::as_bytes))).bind(MAX_SMALL_BYTES as i64);
+    let query = concat!(
+        "SELECT s.function, s.data, b.hash FROM json_each(?1) j CROSS JOIN blocks b ON b.id = ",
+        block_id!("j.value"),
+        "
+        LEFT JOIN small s ON s.id = b.small WHERE b.small IS NOT NULL OR (b.size <= ?2 AND b.checked_at > 0)"
+    );
+    let query = sqlx::query_as(query).bind(key_list(keys.iter())).bind(MAX_SMALL_BYTES as i64);
     let rows: Vec<Place> = query.fetch_all(&mut *connection).await?;
 
     let mut others = Vec::new();
@@ -39,8 +44,12 @@ pub(super) async fn check_places(connection: &mut SqliteConnection, keys: &[Key]
         return Ok(());
     }
 
-    let query = "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value) WHERE b.size IS NOT NULL)";
-    let query = sqlx::query_scalar(query).bind(hex_list(others.iter().map(Key::as_bytes)));
+    let query = concat!(
+        "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
+        block_id!("j.value"),
+        " WHERE b.size IS NOT NULL)"
+    );
+    let query = sqlx::query_scalar(query).bind(key_list(others.iter()));
     if query.fetch_one(connection).await? {
         return Err(contradiction("a block names the data of another one"));
     }

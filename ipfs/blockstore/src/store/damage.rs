@@ -12,8 +12,9 @@ use tokio::sync::Notify;
 use super::{Store, consistency};
 use crate::Result;
 use crate::files::BlockFiles;
-use crate::graph::{Node, hex_list};
+use crate::graph::Node;
 use crate::key::Key;
+use crate::lookup::{block_id, key_list};
 
 /// Maximum number of damaged blocks on a working disk. If there are more, the whole disk may be failing.
 const MAX_DAMAGED: u64 = 100;
@@ -31,11 +32,19 @@ impl Store {
         let work = async {
             let mut writing = self.shared.begin().await?;
             consistency::check_places(&mut writing, &keys).await?;
-            let hashes = hex_list(keys.iter().map(Key::as_bytes));
-            let count = "SELECT count(size) FROM blocks WHERE hash IN (SELECT unhex(value) FROM json_each(?))";
+            let hashes = key_list(keys.iter());
+            let count = concat!(
+                "SELECT count(size) FROM blocks WHERE id IN (SELECT ",
+                block_id!("j.value"),
+                " FROM json_each(?) j)"
+            );
             let stored: u64 = sqlx::query_scalar(count).bind(&hashes).fetch_one(&mut *writing).await?;
-            let update = "UPDATE blocks SET damaged = 1
-                WHERE hash IN (SELECT unhex(value) FROM json_each(?)) AND size IS NOT NULL AND NOT damaged RETURNING holds";
+            let update = concat!(
+                "UPDATE blocks SET damaged = 1
+                WHERE id IN (SELECT ",
+                block_id!("j.value"),
+                " FROM json_each(?) j) AND size IS NOT NULL AND NOT damaged RETURNING holds"
+            );
             let holds: Vec<i64> = sqlx::query_scalar(update).bind(hashes).fetch_all(&mut *writing).await?;
             self.shared.commit(writing).await?;
             Ok((stored, holds.into_iter().filter(|holds| *holds > 0).count() as u64))

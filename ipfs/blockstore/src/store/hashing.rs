@@ -6,8 +6,9 @@ use super::Store;
 use crate::Result;
 use crate::clock::now;
 use crate::database::{set, setting};
-use crate::graph::{Node, hex_list};
+use crate::graph::Node;
 use crate::key::Key;
+use crate::lookup::{block_id, key_list};
 
 /// Seconds without progress after which the hashing begins again.
 const MAX_INTERRUPTION: i64 = 24 * 3600;
@@ -33,11 +34,15 @@ impl Store {
 
     /// Records that these blocks have just been hashed, and forgets hashings that have been abandoned.
     pub async fn save_hashing(&self, pin: &Cid, began_at: i64, hashed: &[Cid]) -> Result<()> {
-        let hashes = hex_list(hashed.iter().map(|cid| Key::of(cid).as_bytes().to_vec()));
+        let hashes = key_list(hashed.iter().map(Key::of));
         let work = async {
             let mut writing = self.shared.begin().await?;
-            let update = "UPDATE blocks SET checked_at = ?
-                WHERE hash IN (SELECT unhex(value) FROM json_each(?)) AND size IS NOT NULL AND NOT damaged";
+            let update = concat!(
+                "UPDATE blocks SET checked_at = ?
+                WHERE id IN (SELECT ",
+                block_id!("j.value"),
+                " FROM json_each(?) j) AND size IS NOT NULL AND NOT damaged"
+            );
             sqlx::query(update).bind(now()).bind(hashes).execute(&mut *writing).await?;
             set(&mut writing, &format!("{BEGAN_AT}{pin}"), began_at).await?;
             set(&mut writing, &format!("{SAVED_AT}{pin}"), now()).await?;
@@ -62,10 +67,13 @@ impl Store {
     /// The size of an intact block without links, if it has been hashed after this Unix time.
     pub async fn leaf_hashed_after(&self, cid: &Cid, time: i64) -> Result<Option<u64>> {
         let node = Node::of(cid);
-        let query = "SELECT size FROM blocks b CROSS JOIN nodes n ON n.id = b.id * 8 + ?
-            WHERE hash = ? AND checked_at > ? AND checked_at <= ? AND state = 2 AND whole
-            AND NOT EXISTS (SELECT 1 FROM links WHERE parent = n.id)";
-        let query = sqlx::query_scalar(query).bind(node.codec).bind(node.key.as_bytes()).bind(time).bind(now());
+        let query = concat!(
+            "SELECT size FROM blocks b CROSS JOIN nodes n ON n.id = b.id * 8 + ?1 WHERE b.id = ",
+            block_id!("?2"),
+            " AND checked_at > ?3 AND checked_at <= ?4 AND state = 2 AND whole
+            AND NOT EXISTS (SELECT 1 FROM links WHERE parent = n.id)"
+        );
+        let query = sqlx::query_scalar(query).bind(node.codec).bind(node.key.for_lookup()).bind(time).bind(now());
         self.shared.run("read the progress of hashing", query.fetch_optional(&self.shared.database.readers)).await
     }
 }

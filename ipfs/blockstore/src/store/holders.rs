@@ -7,7 +7,8 @@ use pinfold_base::ids::cid_from_bytes;
 
 use super::{Store, TempPin};
 use crate::Result;
-use crate::graph::{NODES_PER_BLOCK, Node, hex_list, list};
+use crate::graph::{NODES_PER_BLOCK, Node, list};
+use crate::lookup::{block_id, key_list};
 
 /// Limits of a search. Of the parents of one node, it follows the newest ones.
 const MAX_PARENTS: usize = 64;
@@ -51,9 +52,11 @@ impl Holders {
 impl Store {
     pub async fn holders(&self, cids: &[Cid]) -> Result<Holders> {
         let nodes: Vec<Node> = cids.iter().map(Node::of).collect();
-        let query = "SELECT json_group_array(b.id ORDER BY j.key) FROM json_each(?) j LEFT JOIN blocks b ON b.hash = unhex(j.value)";
-        let blocks: Vec<Option<i64>> =
-            self.query_json(query, hex_list(nodes.iter().map(|node| node.key.as_bytes()))).await?;
+        let query = concat!(
+            "SELECT json_group_array(b.id ORDER BY j.key) FROM json_each(?) j LEFT JOIN blocks b ON b.id = ",
+            block_id!("j.value")
+        );
+        let blocks: Vec<Option<i64>> = self.query_json(query, key_list(nodes.iter().map(|node| &node.key))).await?;
         let ids = blocks.into_iter().zip(nodes).map(|(block, node)| Some(block? * NODES_PER_BLOCK + node.codec));
         self.holders_of_nodes(ids.collect()).await
     }

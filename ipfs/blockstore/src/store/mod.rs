@@ -1,6 +1,7 @@
 //! The block store. Each module below adds the methods of one job to [`Store`].
 
 mod adoption;
+mod checksums;
 mod collection;
 mod consistency;
 mod contents;
@@ -21,6 +22,7 @@ mod tests;
 mod uploads;
 
 use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,6 +53,7 @@ pub use self::uploads::ReservedUpload;
 use crate::database::{self, Database};
 use crate::files::{BLOCKS, BlockFiles, present};
 use crate::key::Key;
+use crate::lookup::Merging;
 use crate::running_clock::RunningClock;
 use crate::{Result, StoreError, graph};
 
@@ -79,6 +82,7 @@ pub struct Store {
     groups: mpsc::Sender<put::Group>,
     pin_changes: mpsc::Sender<pins::Change>,
     lookups: mpsc::Sender<pins::Lookup>,
+    checksums: checksums::Queue,
     _settling: Arc<AbortOnDropHandle<()>>,
 }
 
@@ -89,6 +93,7 @@ struct Shared {
     old_databases: Mutex<Vec<rebuild::OldDatabase>>,
     files: BlockFiles,
     clock: RunningClock,
+    merging: Merging,
     totals: Mutex<space::Totals>,
     reclaiming: space::Reclaiming,
     temp_pins: Arc<Mutex<temp_pins::Table>>,
@@ -122,10 +127,18 @@ impl Store {
         tokio::spawn(finite("the writer of pins", pins::write_all(shared.clone(), queue), shutdown()));
         let (lookups, queue) = mpsc::channel(QUEUED_REQUESTS);
         tokio::spawn(finite("the reader of pins", pins::look_up_all(shared.clone(), queue), shutdown()));
+        let (checksums, queue) = mpsc::channel(checksums::MAX_WAITING);
+        tokio::spawn(finite("the writer of checksums", checksums::write_all(shared.clone(), queue), shutdown()));
         let settling = tokio::spawn(finite("the count of links", settle_always(shared.clone()), shutdown()));
 
-        let store =
-            Store { shared, groups, pin_changes, lookups, _settling: Arc::new(AbortOnDropHandle::new(settling)) };
+        let store = Store {
+            shared,
+            groups,
+            pin_changes,
+            lookups,
+            checksums,
+            _settling: Arc::new(AbortOnDropHandle::new(settling)),
+        };
         store.replay_journals().await?;
         Ok(store)
     }
@@ -199,6 +212,7 @@ impl Shared {
             old_databases: Mutex::new(old_databases),
             files,
             clock,
+            merging: Merging::new(RandomState::new().hash_one(0)),
             totals: Mutex::default(),
             reclaiming: space::Reclaiming::default(),
             temp_pins: Arc::default(),

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{QUICK_LINKS, Shared, Store, closed};
 use crate::graph::{self, Node, Release, for_list, hex_list, list};
+use crate::lookup::block_id;
 use crate::{PinState, Result, StoreError};
 
 /// Maximum number of requests in one transaction or query.
@@ -29,6 +30,8 @@ pub struct PinRow {
 #[derive(Clone, Copy)]
 enum Step {
     Started(PinMode),
+    /// Started, and also done if the DAG is whole.
+    Tried(PinMode),
     Done(PinMode),
     /// Started and done at once.
     Pinned(PinMode),
@@ -91,7 +94,7 @@ impl Step {
         let pinned = row.and_then(|row| row.pinned);
         let pinning = row.and_then(|row| row.pinning);
         match self {
-            Step::Started(mode) => Some(PinRow { cid, pinned, pinning: Some(mode) }),
+            Step::Started(mode) | Step::Tried(mode) => Some(PinRow { cid, pinned, pinning: Some(mode) }),
             // The blocks were not held all the time, because the pin has been removed or narrowed.
             Step::Done(mode) if number_of(wider(pinned, pinning)) < number_of(Some(mode)) => row,
             Step::Done(mode) | Step::Pinned(mode) => {
@@ -107,6 +110,12 @@ impl Store {
     pub async fn pin_started(&self, cid: &Cid, mode: PinMode) -> Result<()> {
         self.change(cid, Step::Started(mode)).await?;
         Ok(())
+    }
+
+    /// The same, but finishes the pin at once if its DAG is [whole](super::Presence::Whole), as after an upload. Returns
+    /// whether it has.
+    pub async fn try_pin(&self, cid: &Cid, mode: PinMode) -> Result<bool> {
+        self.change(cid, Step::Tried(mode)).await
     }
 
     /// Marks a pin as finished. Returns false if the pin was removed in the meantime.
@@ -235,14 +244,16 @@ async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
     let cids = changes.iter().map(|change| change.cid.to_bytes()).collect();
     let before = read(&mut writing, cids).await?;
 
+    let steps = finish_whole(shared, &mut writing, changes).await?;
+
     let mut after = HashMap::new();
     let mut outcomes = Vec::new();
-    for Change { cid, step, .. } in changes {
+    for (Change { cid, .. }, step) in changes.iter().zip(steps) {
         let row = after.entry(*cid).or_insert_with(|| before.get(cid).map(|(_, row)| *row));
         *row = step.apply(*cid, *row);
         let is_covered = match step {
-            Step::Done(mode) => row.is_some_and(|row| row.state().covers(*mode)),
-            Step::Started(_) | Step::Pinned(_) | Step::Removed => false,
+            Step::Done(mode) | Step::Pinned(mode) => row.is_some_and(|row| row.state().covers(mode)),
+            Step::Started(_) | Step::Tried(_) | Step::Removed => false,
         };
         outcomes.push(is_covered);
     }
@@ -252,6 +263,40 @@ async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
     updates.write(shared, &mut writing).await?;
     shared.commit(writing).await?;
     Ok(outcomes)
+}
+
+/// Returns the steps of the changes, with [`Step::Pinned`] for those that have been tried and need nothing.
+async fn finish_whole(
+    shared: &Shared,
+    connection: &mut SqliteConnection,
+    changes: &[Change],
+) -> sqlx::Result<Vec<Step>> {
+    let mut steps: Vec<Step> = changes.iter().map(|change| change.step).collect();
+    let mut tried = Vec::new();
+    let mut roots = Vec::new();
+    for (at, change) in changes.iter().enumerate() {
+        if let Step::Tried(mode) = change.step
+            && let [root] = &Node::roots(&change.cid, mode)[..]
+        {
+            tried.push((at, mode));
+            roots.push(json!([root.key.for_lookup(), root.codec]));
+        }
+    }
+    // Damage may not have reached the roots yet.
+    if tried.is_empty() || shared.totals.lock().damaged > 0 {
+        return Ok(steps);
+    }
+
+    let query = concat!(
+        "SELECT j.key FROM json_each(?) j CROSS JOIN nodes n ON n.id = (j.value ->> 1) + 8 * ",
+        block_id!("j.value ->> 0"),
+        " WHERE n.state = 2 AND n.whole AND n.lacks = 0 AND n.needed"
+    );
+    let whole: Vec<u32> = sqlx::query_scalar(query).bind(json!(roots).to_string()).fetch_all(connection).await?;
+    for (at, mode) in whole.into_iter().map(|position| tried[position as usize]) {
+        steps[at] = Step::Pinned(mode);
+    }
+    Ok(steps)
 }
 
 /// What a transaction writes to the tables `pins` and `links`.

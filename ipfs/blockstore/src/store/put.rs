@@ -18,14 +18,17 @@ use super::temp_pins::Holding;
 use super::{Shared, Store, TempPin, closed, consistency};
 use crate::clock::now;
 use crate::files::{BlockFiles, LargeBlock, MAX_SMALL_BYTES, StagedFile};
-use crate::graph::{self, NODES_PER_BLOCK, Node, for_list, hex_list, list};
-use crate::key::{Key, function_number};
+use crate::graph::{self, NODES_PER_BLOCK, Node, for_list, list};
+use crate::key::{Checksum, Key, function_number};
+use crate::lookup::{block_id, key_list};
 use crate::{Result, StoreError};
 
 /// Maximum size of the blocks that are queued or being written. When it is reached, callers wait.
 pub(super) const QUEUED_BYTES: usize = 24 * 1024 * 1024;
 /// Approximate memory of a block without its data.
 const ROW_BYTES: usize = 256;
+/// Blocks up to this size are all small, and are prepared in less time than the switch to another thread would take.
+const QUICK_BYTES: usize = 16 * 1024;
 /// Approximate limits of one transaction. Blocks and links count as rows. Every other change waits until it has ended.
 const BATCH_BYTES: usize = 8 * 1024 * 1024;
 const BATCH_ROWS: usize = 2048;
@@ -65,6 +68,8 @@ struct Arrival {
     /// `None` if the links cannot be read.
     children: Option<Vec<Node>>,
     staged: Option<StagedFile>,
+    /// Only for a large block.
+    checksum: Option<Checksum>,
 }
 
 /// Blocks that are stored together or not at all.
@@ -117,13 +122,19 @@ impl Store {
         let (answer, answered) = oneshot::channel();
         // The files are written in the background, so that the caller can receive the next blocks meanwhile.
         tokio::spawn(async move {
-            let prepared = store.shared.blocking(move |files| {
-                let mut arrivals: Vec<Arrival> = blocks.into_iter().map(Arrival::of).collect();
-                if is_new {
-                    stage_large(files, &mut arrivals)?;
+            let prepared = async {
+                if bytes <= QUICK_BYTES {
+                    return Ok(blocks.into_iter().map(Arrival::of).collect());
                 }
-                Ok(arrivals)
-            });
+                let prepare = move |files: &BlockFiles| {
+                    let mut arrivals: Vec<Arrival> = blocks.into_iter().map(Arrival::of).collect();
+                    if is_new {
+                        stage_large(files, &mut arrivals)?;
+                    }
+                    Ok(arrivals)
+                };
+                store.shared.blocking(prepare).await
+            };
             let stored = match store.shared.run("store blocks", prepared).await {
                 Ok(arrivals) => store.write_in_groups(arrivals, &origin).await,
                 Err(error) => Err(error),
@@ -164,7 +175,9 @@ impl Arrival {
         let cid = *block.cid();
         let data = block.into_data();
         let children = Node::children(&cid, &data);
-        Arrival { node: Node::of(&cid), function: function_number(&cid), data, children, staged: None }
+        let node = Node::of(&cid);
+        let checksum = (data.len() > MAX_SMALL_BYTES).then(|| node.key.checksum(&data));
+        Arrival { node, function: function_number(&cid), data, children, staged: None, checksum }
     }
 
     fn is_small(&self) -> bool {
@@ -255,21 +268,35 @@ async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx::Result<()>
             // No row has a lower value, so it keeps its own.
             Origin::Upload(_) | Origin::Fetched | Origin::Disk | Origin::Vouched(_) => graph::PURGED_AT,
         };
-        rows.push(json!([id / NODES_PER_BLOCK, arrival.data.len(), small.get(&arrival.node.key), released_at]));
+        let checksum = arrival.checksum.map(hex::encode);
+        rows.push(json!([
+            id / NODES_PER_BLOCK,
+            arrival.data.len(),
+            small.get(&arrival.node.key),
+            released_at,
+            checksum
+        ]));
     }
-    let update = "UPDATE blocks SET size = j.value ->> 1, small = j.value ->> 2, damaged = 0, checked_at = ?2,
-        released_at = iif(holds, released_at, max(released_at, j.value ->> 3)) FROM json_each(?1) j WHERE blocks.id = j.value ->> 0";
-    sqlx::query(update).bind(json!(rows).to_string()).bind(now()).execute(&mut *writing).await?;
+    let update = "UPDATE nodes SET parsed = 1 WHERE id IN (SELECT value FROM json_each(?)) AND parsed = 0;
+        UPDATE blocks SET size = j.value ->> 1, small = j.value ->> 2, damaged = 0, checked_at = ?,
+            checksum = unhex(j.value ->> 4), released_at = iif(holds, released_at, max(released_at, j.value ->> 3))
+        FROM json_each(?) j WHERE blocks.id = j.value ->> 0";
+    sqlx::query(update).bind(list(&ids)).bind(now()).bind(json!(rows).to_string()).execute(&mut *writing).await?;
+    let added = arrivals.len().saturating_sub(stored.len());
+    shared.merging.advance(&mut writing, added as u64, shared.usage().blocks).await?;
     shared.commit(writing).await?;
     Ok(())
 }
 
 /// Returns those blocks of a batch that the store has already.
 async fn read_stored(connection: &mut SqliteConnection, batch: &[Group]) -> sqlx::Result<HashMap<Key, Stored>> {
-    let query =
-        "SELECT b.hash, s.id, s.function, s.data FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
-        LEFT JOIN small s ON s.id = b.small WHERE b.size IS NOT NULL";
-    let keys = hex_list(batch.iter().flat_map(|group| &group.arrivals).map(|arrival| arrival.node.key.as_bytes()));
+    let query = concat!(
+        "SELECT b.hash, s.id, s.function, s.data FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
+        block_id!("j.value"),
+        "
+        LEFT JOIN small s ON s.id = b.small WHERE b.size IS NOT NULL"
+    );
+    let keys = key_list(batch.iter().flat_map(|group| &group.arrivals).map(|arrival| &arrival.node.key));
     let query = sqlx::query_as::<_, (Vec<u8>, Option<i64>, Option<i64>, Option<Vec<u8>>)>(query).bind(keys);
     let rows = query.fetch_all(connection).await?;
     Ok(rows.into_iter().map(|(hash, id, function, data)| (Key::from_bytes(hash), id.zip(function.zip(data)))).collect())
@@ -322,6 +349,9 @@ async fn write_small<'a>(
     arrivals: &[(&'a Arrival, &Origin)],
     stored: &HashMap<Key, Stored>,
 ) -> sqlx::Result<HashMap<&'a Key, i64>> {
+    if arrivals.iter().all(|(arrival, _)| !arrival.is_small()) {
+        return Ok(HashMap::new());
+    }
     let query = "SELECT max(ifnull(max(id), 0), ifnull((SELECT seq FROM sqlite_sequence), 0)) FROM small";
     let mut last_id: i64 = sqlx::query_scalar(query).fetch_one(&mut *connection).await?;
 
@@ -420,19 +450,17 @@ async fn write_links(
         let mark = "UPDATE nodes SET parsed = 2 WHERE id IN (SELECT value FROM json_each(?))";
         for_list(connection, mark, &list(&invalid)).await?;
     }
-    let parsed = "UPDATE nodes SET parsed = 1 WHERE id IN (SELECT value FROM json_each(?)) AND parsed = 0";
-    for_list(connection, parsed, &list(ids)).await?;
 
+    let hold = "UPDATE nodes SET lease = ? WHERE id IN (SELECT value FROM json_each(?));
+        WITH holder (id) AS (SELECT ?) INSERT OR IGNORE INTO links SELECT -holder.id, j.value FROM holder, json_each(?) j
+            WHERE NOT EXISTS (SELECT 1 FROM links l CROSS JOIN nodes n ON n.id = l.parent
+                WHERE l.child = j.value AND n.lease = holder.id);
+        DELETE FROM links WHERE parent = -?
+            AND child IN (SELECT l.child FROM json_each(?) j CROSS JOIN links l ON l.parent = j.value)";
     for (temp_pin, ids) in nodes_to_hold(connection, arrivals, ids, &children).await? {
-        for statement in [
-            "UPDATE nodes SET lease = ?1 WHERE id IN (SELECT value FROM json_each(?2))",
-            "INSERT OR IGNORE INTO links SELECT -?1, j.value FROM json_each(?2) j WHERE NOT EXISTS
-                (SELECT 1 FROM links l CROSS JOIN nodes n ON n.id = l.parent WHERE l.child = j.value AND n.lease = ?1)",
-            "DELETE FROM links WHERE parent = -?1
-                AND child IN (SELECT l.child FROM json_each(?2) j CROSS JOIN links l ON l.parent = j.value)",
-        ] {
-            sqlx::query(statement).bind(temp_pin).bind(list(&ids)).execute(&mut *connection).await?;
-        }
+        let ids = list(&ids);
+        let hold = (0..3).fold(sqlx::query(hold), |statements, _| statements.bind(temp_pin).bind(&ids));
+        hold.execute(&mut *connection).await?;
     }
     Ok(())
 }

@@ -7,11 +7,12 @@ use ipfs_unixfs::Verified;
 use pinfold_base::{Cid, PinMode};
 use serde_json::json;
 
-use super::Store;
+use super::{Store, checksums};
 use crate::Result;
 use crate::files::{BlockFiles, Found};
-use crate::graph::{Node, RESCUED_AT, hex_list};
+use crate::graph::{Node, RESCUED_AT};
 use crate::key::Key;
+use crate::lookup::{block_id, key_list};
 
 /// Limits on the blocks that are read together. The size is approximate.
 const RUN_BLOCKS: usize = 128;
@@ -49,34 +50,58 @@ pub enum Remainder {
 }
 
 /// What the index says about a block that is to be read: whether it is stored, whether it belongs only to removed pins,
-/// and its data if it is small.
-type Row = (bool, bool, Option<Vec<u8>>);
+/// its data if it is small, and its checksum if it is large.
+type Row = (bool, bool, Option<Vec<u8>>, Option<Vec<u8>>);
+
+/// What shows that a large block is intact. Small ones are always hashed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Proof {
+    Hash,
+    ChecksumOrHash,
+}
 
 impl Store {
-    /// Reads a block. A damaged or unreadable block counts as missing, and is reported.
+    /// Reads a block, and checks its hash. A damaged or unreadable block counts as missing, and is reported.
     pub async fn get(&self, cid: &Cid) -> Result<Option<Verified>> {
-        Ok(self.get_run(std::slice::from_ref(cid), Reader::Member).await?.pop().flatten())
+        Ok(self.hash_run(std::slice::from_ref(cid)).await?.pop().flatten())
     }
 
     /// Like [`get`](Store::get), for the first blocks of a list. Returns at least one result, unless the list is empty.
+    pub async fn hash_run(&self, cids: &[Cid]) -> Result<Vec<Option<Verified>>> {
+        self.read_run(cids, Reader::Member, Proof::Hash).await
+    }
+
+    /// The same for serving the blocks. A checksum is enough for this, but not for counting a copy as complete.
     pub async fn get_run(&self, cids: &[Cid], reader: Reader) -> Result<Vec<Option<Verified>>> {
+        self.read_run(cids, reader, Proof::ChecksumOrHash).await
+    }
+
+    async fn read_run(&self, cids: &[Cid], reader: Reader, proof: Proof) -> Result<Vec<Option<Verified>>> {
         let cids = cids[..cids.len().min(RUN_BLOCKS)].to_vec();
         // A rebuild does not know which blocks were removed, so all count as removed until a pin needs them again.
         let is_rebuilding = self.adoption().is_some_and(|adoption| adoption.is_rebuild) || self.is_moving_blocks();
-        let query = "SELECT b.size IS NOT NULL, ifnull(b.holds, 0) = 0 AND (?2 OR b.removed IS 1 OR b.released_at IS ?3), s.data
-            FROM json_each(?1) j LEFT JOIN blocks b ON b.hash = unhex(j.value) LEFT JOIN small s ON s.id = b.small";
-        let hashes = hex_list(cids.iter().map(|cid| cid.hash().to_bytes()));
+        let query = concat!(
+            "SELECT b.size IS NOT NULL, ifnull(b.holds, 0) = 0 AND (?2 OR b.removed IS 1 OR b.released_at IS ?3),
+                s.data, CAST(b.checksum AS BLOB)
+            FROM json_each(?1) j LEFT JOIN blocks b ON b.id = ",
+            block_id!("j.value"),
+            " LEFT JOIN small s ON s.id = b.small"
+        );
+        let hashes = key_list(cids.iter().map(Key::of));
         let work = async {
             let old = self.shared.read_old(&cids).await;
             let query = sqlx::query_as(query).bind(hashes).bind(is_rebuilding).bind(RESCUED_AT);
             let mut rows: Vec<Row> = query.fetch_all(&self.shared.database.readers).await?;
-            for ((_, _, data), old) in rows.iter_mut().zip(old) {
+            for ((_, _, data, _), old) in rows.iter_mut().zip(old) {
                 if data.is_none() {
                     *data = old.map(|block| block.into_data().into());
                 }
             }
             // All blocks are read on one blocking thread, because switching threads for each would be slower.
-            self.shared.blocking(move |files| read_run(files, cids, rows, reader)).await
+            let queue = self.checksums.clone();
+            self.shared
+                .blocking(move |files| verify_run(files, cids.into_iter().zip(rows), reader, proof, &queue))
+                .await
         };
 
         let mut blocks = Vec::new();
@@ -114,8 +139,9 @@ impl Store {
         }
 
         let work = async {
-            let query = sqlx::query_as("SELECT damaged, small IS NOT NULL FROM blocks WHERE hash = ?")
-                .bind(key.as_bytes().to_vec());
+            let query =
+                sqlx::query_as(concat!("SELECT damaged, small IS NOT NULL FROM blocks WHERE id = ", block_id!("?1")))
+                    .bind(key.for_lookup());
             let row: Option<(bool, bool)> = query.fetch_optional(&self.shared.database.readers).await?;
             let (is_damaged, is_small) = row.unwrap_or((false, false));
             if is_damaged {
@@ -132,9 +158,13 @@ impl Store {
     /// Says for each block whether a pin or a temporary pin needs it, and if so, its size unless it is absent or
     /// damaged. This does not read the blocks.
     pub async fn needed(&self, cids: &[Cid]) -> Result<Vec<(bool, Option<u64>)>> {
-        let query = "SELECT b.id IS NOT NULL, iif(b.damaged, NULL, b.size) FROM json_each(?) j
-            LEFT JOIN blocks b ON b.hash = unhex(j.value) AND b.holds > 0";
-        let query = sqlx::query_as(query).bind(hex_list(cids.iter().map(|cid| cid.hash().to_bytes())));
+        let query = concat!(
+            "SELECT b.id IS NOT NULL, iif(b.damaged, NULL, b.size) FROM json_each(?) j
+            LEFT JOIN blocks b ON b.id = ",
+            block_id!("j.value"),
+            " AND b.holds > 0"
+        );
+        let query = sqlx::query_as(query).bind(key_list(cids.iter().map(Key::of)));
         self.shared.run("look up blocks", query.fetch_all(&self.shared.database.readers)).await
     }
 
@@ -145,13 +175,13 @@ impl Store {
             return Ok(Remainder::Unknown);
         }
         let roots = Node::roots(root, mode);
-        let roots: Vec<_> = roots.iter().map(|node| json!([hex::encode(node.key.as_bytes()), node.codec])).collect();
+        let roots: Vec<_> = roots.iter().map(|node| json!([node.key.for_lookup(), node.codec])).collect();
         // A root without a row gets the ID 0, which no node has.
-        let query = "WITH RECURSIVE below (id) AS (
-                SELECT ifnull(b.id * 8 + (j.value ->> 1), 0) FROM json_each(?1) j LEFT JOIN blocks b ON b.hash = unhex(j.value ->> 0)
+        let query = concat!("WITH RECURSIVE below (id) AS (
+                SELECT ifnull(b.id * 8 + (j.value ->> 1), 0) FROM json_each(?1) j LEFT JOIN blocks b ON b.id = ", block_id!("j.value ->> 0"), "
                 UNION SELECT child FROM below CROSS JOIN links ON parent = below.id LIMIT +?2)
             SELECT count(*), ifnull(max(b.size IS NULL OR b.damaged), 0), ifnull(max(below.id % 8 > 0 AND n.parsed IS NOT 1), 0)
-            FROM below LEFT JOIN blocks b ON b.id = below.id / 8 LEFT JOIN nodes n ON n.id = below.id";
+            FROM below LEFT JOIN blocks b ON b.id = below.id / 8 LEFT JOIN nodes n ON n.id = below.id");
         let query = sqlx::query_as(query).bind(json!(roots).to_string()).bind(max_rows);
         let (rows, is_lacking, has_unknown_links): (u32, bool, bool) =
             self.shared.run("look up a DAG", query.fetch_one(&self.shared.database.readers)).await?;
@@ -163,11 +193,15 @@ impl Store {
 
     /// Looks up nodes in the index, without reading them.
     pub async fn presence(&self, cids: &[Cid]) -> Result<Vec<Presence>> {
-        let nodes = cids.iter().map(Node::of).map(|node| json!([hex::encode(node.key.as_bytes()), node.codec]));
-        let query = "SELECT json_group_array(CASE WHEN n.state = 2 THEN 2 + (n.whole AND n.lacks = 0 AND n.needed)
+        let nodes = cids.iter().map(Node::of).map(|node| json!([node.key.for_lookup(), node.codec]));
+        let query = concat!(
+            "SELECT json_group_array(CASE WHEN n.state = 2 THEN 2 + (n.whole AND n.lacks = 0 AND n.needed)
                 WHEN b.damaged THEN 4 ELSE b.size IS NOT NULL END ORDER BY j.key)
-            FROM json_each(?) j LEFT JOIN blocks b ON b.hash = unhex(j.value ->> 0)
-            LEFT JOIN nodes n ON n.id = b.id * 8 + (j.value ->> 1)";
+            FROM json_each(?) j LEFT JOIN blocks b ON b.id = ",
+            block_id!("j.value ->> 0"),
+            "
+            LEFT JOIN nodes n ON n.id = b.id * 8 + (j.value ->> 1)"
+        );
         let query = sqlx::query_scalar(query).bind(json!(nodes.collect::<Vec<_>>()).to_string());
         let found: String = self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await?;
 
@@ -186,11 +220,18 @@ impl Store {
     }
 }
 
-/// Reads and hashes blocks until about [`RUN_BYTES`] are reached.
-fn read_run(files: &BlockFiles, cids: Vec<Cid>, rows: Vec<Row>, reader: Reader) -> io::Result<Vec<(Cid, Found)>> {
-    let mut run = Vec::with_capacity(rows.len());
+/// Reads and verifies blocks until about [`RUN_BYTES`] are reached.
+fn verify_run(
+    files: &BlockFiles,
+    rows: impl Iterator<Item = (Cid, Row)>,
+    reader: Reader,
+    proof: Proof,
+    new_checksums: &checksums::Queue,
+) -> io::Result<Vec<(Cid, Found)>> {
+    let mut run = Vec::new();
     let mut bytes = 0;
-    for (cid, (is_stored, is_removed, data)) in cids.into_iter().zip(rows) {
+    for (cid, (is_stored, is_removed, data, checksum)) in rows {
+        let checksum = checksums::of_column(checksum);
         let found = if is_removed && reader == Reader::Stranger {
             Found::Absent
         } else if let Some(data) = data {
@@ -198,7 +239,7 @@ fn read_run(files: &BlockFiles, cids: Vec<Cid>, rows: Vec<Row>, reader: Reader) 
         } else if bytes >= RUN_BYTES {
             break;
         } else {
-            match files.read(&cid, true) {
+            match files.read(&cid, checksum.filter(|_| proof == Proof::ChecksumOrHash)) {
                 Ok(Found::Absent) if is_stored => Found::Damaged("its data has vanished".to_owned()),
                 Ok(found) => found,
                 Err(error) if run.is_empty() => return Err(error),
@@ -209,6 +250,9 @@ fn read_run(files: &BlockFiles, cids: Vec<Cid>, rows: Vec<Row>, reader: Reader) 
 
         if let Found::Intact(block) = &found {
             bytes += block.data().len();
+            if is_stored && checksum.is_none() {
+                checksums::correct(new_checksums, block, None);
+            }
         }
         run.push((cid, found));
     }

@@ -17,6 +17,8 @@ use crate::clock::now;
 use crate::database::DAMAGED_PREFIX;
 use crate::files::present;
 use crate::graph::RESCUED_AT;
+use crate::key::Key;
+use crate::lookup::block_id;
 use crate::salvage::DamagedDatabase;
 use crate::{Result, StoreError};
 
@@ -30,6 +32,24 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct OldDatabase {
     path: PathBuf,
     readers: SqlitePool,
+}
+
+impl OldDatabase {
+    async fn small_block(&self, cid: &Cid) -> Option<Verified> {
+        const QUERY: &str =
+            concat!("SELECT data FROM blocks b CROSS JOIN small s ON s.id = b.small WHERE b.id = ", block_id!("?1"));
+        // Without the name of the index, a database of format 3 would read its whole table.
+        const OF_FORMAT_2: &str = "SELECT data FROM blocks b INDEXED BY sqlite_autoindex_blocks_1
+            CROSS JOIN small s ON s.id = b.small WHERE hash = unhex(substr(?1, 13))";
+
+        for query in [QUERY, OF_FORMAT_2] {
+            let query = sqlx::query_scalar::<_, Vec<u8>>(query).bind(Key::of(cid).for_lookup());
+            if let Ok(data) = query.fetch_optional(&self.readers).await {
+                return Verified::check(*cid, data?.into()).ok();
+            }
+        }
+        None
+    }
 }
 
 /// Returns the damaged databases in a folder.
@@ -62,11 +82,7 @@ impl Shared {
         let databases = self.old_databases.lock().clone();
         for database in databases {
             for (cid, block) in cids.iter().zip(&mut blocks).filter(|(_, block)| block.is_none()) {
-                let query = "SELECT data FROM blocks b CROSS JOIN small s ON s.id = b.small WHERE hash = ?";
-                let query = sqlx::query_scalar::<_, Vec<u8>>(query).bind(cid.hash().to_bytes());
-                if let Ok(Some(data)) = query.fetch_optional(&database.readers).await {
-                    *block = Verified::check(*cid, data.into()).ok();
-                }
+                *block = database.small_block(cid).await;
             }
         }
         blocks

@@ -7,11 +7,12 @@ use ipfs_unixfs::{MAX_BLOCK_BYTES, Verified};
 use pinfold_base::Cid;
 use sqlx::FromRow as _;
 
-use super::{Store, consistency};
+use super::{Store, checksums, consistency};
 use crate::Result;
 use crate::database::{contradiction, set, setting};
 use crate::files::{BlockFiles, Found, in_parallel, is_shortage};
-use crate::key::{Key, function_number};
+use crate::key::{Checksum, Key, function_number};
+use crate::lookup::block_id;
 
 /// Limits of one step. The size is approximate.
 const STEP_BLOCKS: u32 = 256;
@@ -57,6 +58,7 @@ struct Row {
     is_marked: bool,
     /// The function and the data of a small block.
     small: Option<(i64, Vec<u8>)>,
+    checksum: Option<Checksum>,
 }
 
 impl Store {
@@ -94,7 +96,9 @@ impl Store {
     pub async fn scrub_after(&self, position: i64) -> Result<Option<ScrubStep>> {
         let rows = self.shared.run("check the index", self.checked_rows(position)).await?;
         let Some(last_id) = rows.last().map(|row| row.id) else { return Ok(None) };
-        let hashed = self.shared.run("hash blocks", self.shared.blocking(move |files| hash_rows(files, rows))).await?;
+        let queue = self.checksums.clone();
+        let hashing = self.shared.blocking(move |files| hash_rows(files, rows, &queue));
+        let hashed = self.shared.run("hash blocks", hashing).await?;
 
         // The pass goes on even if the disk refuses these writes.
         let mut damaged = hashed.missing;
@@ -115,9 +119,14 @@ impl Store {
 
     /// Returns the rows of one step. Fails if the index contradicts itself about them.
     async fn checked_rows(&self, position: i64) -> sqlx::Result<Vec<Row>> {
-        type Columns = (i64, Vec<u8>, Option<i64>, Option<u64>, Option<bool>, Option<i64>, Option<Vec<u8>>);
-        let query = "SELECT t.id, t.hash, b.id, b.size, b.damaged, s.function, s.data FROM blocks t
-            LEFT JOIN blocks b ON b.hash = t.hash LEFT JOIN small s ON s.id = b.small WHERE t.id > ? ORDER BY t.id LIMIT +?";
+        type Blob = Option<Vec<u8>>;
+        type Columns = (i64, Vec<u8>, Blob, Option<i64>, Option<u64>, Option<bool>, Option<i64>, Blob, Blob);
+        let query = concat!(
+            "SELECT t.id, t.hash, t.short_key, b.id, b.size, b.damaged, s.function, s.data, CAST(b.checksum AS BLOB)
+            FROM blocks t LEFT JOIN blocks b ON b.id = ",
+            block_id!("hex(ifnull(t.short_key, zeroblob(6))) || hex(t.hash)"),
+            " LEFT JOIN small s ON s.id = b.small WHERE t.id > ? ORDER BY t.id LIMIT +?"
+        );
         let mut connection = self.shared.database.readers.acquire().await?;
         let found = sqlx::query(query).bind(position).bind(STEP_BLOCKS).fetch_all(&mut *connection).await?;
 
@@ -125,12 +134,15 @@ impl Store {
         let mut last_id = position;
         let mut bytes = 0_u64;
         for columns in &found {
-            let (id, hash, found_id, size, is_marked, function, data) = Columns::from_row(columns)?;
-            if id <= last_id || found_id != Some(id) {
+            let (id, hash, short_key, found_id, size, is_marked, function, data, checksum) =
+                Columns::from_row(columns)?;
+            let key = Key::from_bytes(hash);
+            if id <= last_id || found_id != Some(id) || short_key.is_some_and(|short| short != key.short()) {
                 return Err(contradiction("a block cannot be found by its hash"));
             }
-            let cid = Key::from_bytes(hash).to_cid().ok_or_else(|| contradiction("a block has an invalid hash"))?;
-            rows.push(Row { id, cid, size, is_marked: is_marked == Some(true), small: function.zip(data) });
+            let cid = key.to_cid().ok_or_else(|| contradiction("a block has an invalid hash"))?;
+            let checksum = checksums::of_column(checksum);
+            rows.push(Row { id, cid, size, is_marked: is_marked == Some(true), small: function.zip(data), checksum });
             last_id = id;
             bytes = bytes.saturating_add(size.unwrap_or(0));
             if bytes >= STEP_BYTES {
@@ -153,13 +165,13 @@ struct Hashed {
     misdescribed: Vec<Verified>,
 }
 
-fn hash_rows(files: &BlockFiles, mut rows: Vec<Row>) -> io::Result<Hashed> {
+fn hash_rows(files: &BlockFiles, mut rows: Vec<Row>, new_checksums: &checksums::Queue) -> io::Result<Hashed> {
     let missing = rows.iter().filter(|row| row.size.is_none() && row.is_marked).count() as u64;
     rows.retain(|row| row.size.is_some());
     let (small, large): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| row.small.is_some());
-    let mut verdicts = in_parallel(&large, |row| verdict(files, row))?;
+    let mut verdicts = in_parallel(&large, |row| verdict(files, row, new_checksums))?;
     for row in &small {
-        verdicts.push(verdict(files, row)?);
+        verdicts.push(verdict(files, row, new_checksums)?);
     }
 
     let mut hashed = Hashed { blocks: verdicts.len() as u64 + missing, missing, ..Hashed::default() };
@@ -179,10 +191,10 @@ enum Verdict {
     Damaged(Key, String),
 }
 
-fn verdict(files: &BlockFiles, row: &Row) -> io::Result<Verdict> {
+fn verdict(files: &BlockFiles, row: &Row, new_checksums: &checksums::Queue) -> io::Result<Verdict> {
     let found = match &row.small {
         Some((_, data)) => Found::check(&row.cid, data.clone().into()),
-        None => match files.read(&row.cid, false) {
+        None => match files.read(&row.cid, None) {
             Ok(found) => found,
             Err(error) if is_shortage(&error) => return Err(error),
             // Readers do not get this block either.
@@ -193,6 +205,7 @@ fn verdict(files: &BlockFiles, row: &Row) -> io::Result<Verdict> {
         Found::Absent => Verdict::Damaged(Key::of(&row.cid), "its data has vanished".to_owned()),
         Found::Damaged(reason) => Verdict::Damaged(Key::of(&row.cid), reason),
         Found::Intact(block) => {
+            checksums::correct(new_checksums, &block, row.checksum);
             let has_function = row.small.as_ref().is_none_or(|(function, _)| *function == function_number(&row.cid));
             let is_described = has_function && row.size == Some(block.data().len() as u64) && !row.is_marked;
             if is_described { Verdict::Intact } else { Verdict::Misdescribed(block) }

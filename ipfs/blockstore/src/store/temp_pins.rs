@@ -17,6 +17,7 @@ use super::{Shared, Store};
 use crate::Result;
 use crate::clock::now;
 use crate::graph::{self, Node, Release};
+use crate::lookup::{block_id, key_list};
 
 /// The IDs of temporary pins are above this number, and those of pins below it.
 const FIRST_ID: i64 = 1 << 40;
@@ -174,9 +175,13 @@ impl Store {
     }
 
     async fn hold_nodes(&self, temp_pin: &TempPin, nodes: Vec<Node>) -> Result<()> {
-        let query = "SELECT j.key FROM json_each(?) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
-            WHERE size IS NOT NULL OR EXISTS (SELECT 1 FROM links WHERE parent BETWEEN b.id * 8 AND b.id * 8 + 7)";
-        let query = sqlx::query_scalar(query).bind(graph::hex_list(nodes.iter().map(|node| node.key.as_bytes())));
+        let query = concat!(
+            "SELECT j.key FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
+            block_id!("j.value"),
+            "
+            WHERE size IS NOT NULL OR EXISTS (SELECT 1 FROM links WHERE parent BETWEEN b.id * 8 AND b.id * 8 + 7)"
+        );
+        let query = sqlx::query_scalar(query).bind(key_list(nodes.iter().map(|node| &node.key)));
         let known: Vec<u32> = self.shared.run("protect blocks", query.fetch_all(&self.shared.database.readers)).await?;
         if known.is_empty() {
             return Ok(());

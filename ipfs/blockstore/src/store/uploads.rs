@@ -11,7 +11,9 @@ use super::put::Origin;
 use super::{Shared, Store, TempPin};
 use crate::Result;
 use crate::database::set;
-use crate::graph::{hex_list, list};
+use crate::graph::list;
+use crate::key::Key;
+use crate::lookup::{block_id, key_list};
 
 /// Seconds of running time for which an upload is kept after its last use.
 const LIFETIME: i64 = 24 * 3600;
@@ -174,9 +176,9 @@ impl Store {
         if ids.is_empty() {
             return Ok(found);
         }
-        let query = "SELECT j.key, n.id FROM json_each(?1) j CROSS JOIN blocks b ON b.hash = unhex(j.value)
-            CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7 WHERE n.lease IN (SELECT value FROM json_each(?2))";
-        let query = sqlx::query_as(query).bind(hex_list(cids.iter().map(|cid| cid.hash().to_bytes()))).bind(list(&ids));
+        let query = concat!("SELECT j.key, n.id FROM json_each(?1) j CROSS JOIN blocks b ON b.id = ", block_id!("j.value"), "
+            CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7 WHERE n.lease IN (SELECT value FROM json_each(?2))");
+        let query = sqlx::query_as(query).bind(key_list(cids.iter().map(Key::of))).bind(list(&ids));
         let uploaded: Vec<(u32, i64)> =
             self.shared.run("find uploaded blocks", query.fetch_all(&self.shared.database.readers)).await?;
         if uploaded.is_empty() {

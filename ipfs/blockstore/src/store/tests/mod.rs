@@ -2,6 +2,7 @@
 
 mod conversion;
 mod dags;
+mod finding;
 mod model;
 mod rebuild;
 mod uploads;
