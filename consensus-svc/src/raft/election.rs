@@ -19,11 +19,13 @@ use super::config::RaftConfig;
 use super::network::Context;
 use super::read_index::is_majority;
 use super::state_machine::Raft;
-use super::status::Role;
+use super::status::{RaftStatus, Role};
 use super::types::{LeaderId, Membership, Types, Vote, VoteRequest, VoteResponse};
 
 /// After a pre-vote, a node waits this many times as long for the election that follows it.
 const ELECTION_ROUND_TRIPS: u32 = 3;
+/// A leader or a learner has no timer. It looks at its role when that changes, and after this time.
+const OTHER_ROLES_PAUSE: Duration = Duration::from_secs(10);
 
 type Result<T> = std::result::Result<T, Fatal<Types>>;
 
@@ -54,8 +56,11 @@ impl Elections {
         let began = Instant::now();
         let timeout = rand::random_range(self.config.election_timeout_min..self.config.election_timeout_max);
         let before = loop {
-            let role = self.network.status.borrow().role;
-            let mut pause = self.config.heartbeat_interval;
+            let mut status = self.network.status.clone();
+            let place =
+                |status: &RaftStatus| (status.role, status.term, status.leader.as_ref().map(|leader| leader.node_id));
+            let known @ (role, ..) = place(&status.borrow());
+            let mut pause = OTHER_ROLES_PAUSE;
             if role == Role::Follower || role == Role::Candidate {
                 let standing = self.standing().await?;
                 let for_leader = (standing.loyalty + timeout).saturating_sub(standing.silence);
@@ -63,9 +68,11 @@ impl Elections {
                 if left.is_zero() {
                     break standing;
                 }
-                pause = pause.min(left);
+                pause = left.min(self.config.election_timeout_max + timeout);
             }
-            sleep(pause).await;
+            if let Ok(Err(_)) = tokio::time::timeout(pause, status.wait_for(|now| place(now) != known)).await {
+                return Err(Fatal::Stopped);
+            }
         };
 
         let asked_at = Instant::now();
