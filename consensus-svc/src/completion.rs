@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::Result;
+use pinfold_common::idle::doze;
 use pinfold_common::model::pin::known_size;
 use pinfold_common::model::request::{Owner, Succession};
 use pinfold_common::model::requests::Requests;
@@ -48,7 +49,7 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
         let mut settled_index = None;
         let mut pause = MIN_PAUSE;
         loop {
-            sleep(pause).await;
+            doze(pause).await;
             let facts = cluster.state.facts();
             let index = cluster.state.applied_index();
             let is_supported = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok();

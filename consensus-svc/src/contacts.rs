@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, stream};
+use pinfold_common::idle::doze;
 use pinfold_common::rpc::channel::explain;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::monitor::{Contact, ContactReport};
-use tokio_stream::wrappers::IntervalStream;
 
 use crate::cluster::Cluster;
 use crate::repin::Repin;
@@ -26,8 +26,8 @@ pub async fn report(cluster: Arc<Cluster>, repin: Arc<Repin>, shutdown: Shutdown
         loop {
             let reporter = cluster.clone();
             let repin = repin.clone();
-            let reports =
-                IntervalStream::new(tokio::time::interval(REPORT_INTERVAL)).map(move |_| report_now(&reporter, &repin));
+            let beats = stream::once(async {}).chain(stream::repeat(REPORT_INTERVAL).then(doze));
+            let reports = beats.map(move |_| report_now(&reporter, &repin));
             let mut monitor = cluster.own_monitor();
             if let Err(status) = monitor.contacts(reports).await {
                 tracing::debug!(error = %explain(status), "cannot report contacts to the monitor");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::PeerId;
+use pinfold_common::idle::doze;
 use pinfold_common::model::peerset::View;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
@@ -224,7 +225,7 @@ pub struct StateTask {
 
 impl StateTask {
     pub async fn run(mut self, shutdown: Shutdown) {
-        let mut observations = interval(OBSERVE_INTERVAL);
+        let mut observation = std::pin::pin!(doze(OBSERVE_INTERVAL));
         let mut pings = interval(self.ping_interval);
         let mut checks = interval(self.check_interval);
         let view = self.view.borrow_and_update().clone();
@@ -244,7 +245,8 @@ impl StateTask {
                     self.state.set_own_degraded(degraded);
                     self.ping();
                 }
-                _ = observations.tick() => {
+                () = &mut observation => {
+                    observation.set(doze(OBSERVE_INTERVAL));
                     self.observe();
                 }
                 _ = pings.tick() => self.ping(),

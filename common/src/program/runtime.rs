@@ -24,6 +24,7 @@ pub fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) ->
         }
     };
     let failed = |error: &dyn std::fmt::Display| Error::internal(format!("run: {error}"));
+    crate::idle::start();
     let runtime = builder.enable_all().build().map_err(|error| failed(&error))?;
     // Spawn `work`, so that it runs on a worker thread. Waking the thread that called `block_on` is more expensive.
     runtime.block_on(runtime.spawn(work)).map_err(|error| failed(&error))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::idle::doze;
 use pinfold_proto::consensus::WatchAccountsReply;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
@@ -45,7 +46,7 @@ async fn send_changes(
             changed = facts.changed() => if changed.is_err() { return },
             // The peer reports that it is ready as soon as it has caught up, so its gateway must accept changes then.
             changed = leadership.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {}
+            () = doze(HEARTBEAT_INTERVAL) => {}
             () = replies.closed() => return,
         }
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pinfold_common::Code;
+use pinfold_common::idle::doze;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::types;
@@ -29,7 +30,7 @@ const ASK_INTERVAL: Duration = Duration::from_secs(2);
 pub async fn resolve_pending_members(cluster: Arc<Cluster>, shutdown: Shutdown) {
     let work = async {
         loop {
-            tokio::time::sleep(ASK_INTERVAL).await;
+            doze(ASK_INTERVAL).await;
             let Some(term) = cluster.leading_term() else { continue };
             let facts = cluster.state.facts();
             let pending = facts.peers.members().filter(|row| row.pending_since != 0);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pinfold_common::formats::departure::COPYING;
+use pinfold_common::idle::doze;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::machine::terminal::shell_word;
 use pinfold_common::shutdown::Shutdown;
@@ -38,7 +39,7 @@ pub async fn finish_removals(membership: Arc<Membership>, shutdown: Shutdown) {
             }
             *membership.waiting_removals.lock() = removals.reasons();
             tokio::select! {
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = doze(POLL_INTERVAL) => {}
                 changed = facts.changed() => if changed.is_err() { return },
             }
         }

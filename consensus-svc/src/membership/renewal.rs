@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use pinfold_common::idle::doze;
 use pinfold_common::machine::member::PlannedJoin;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::{PeerId, Result};
@@ -52,7 +53,7 @@ pub async fn renewal_is_due(cluster: &Cluster) -> PlannedJoin {
         if leadership.wait_for(|leadership| leader_ahead(leadership).is_some()).await.is_err() {
             return std::future::pending().await;
         }
-        tokio::time::sleep(ASK_INTERVAL).await;
+        doze(ASK_INTERVAL).await;
         let Some(leader) = leader_ahead(&leadership.borrow()) else { continue };
         match ask(cluster, &leader).await {
             Ok(Some(planned)) => return planned,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pinfold_common::idle::doze;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Error, Result};
@@ -42,7 +43,7 @@ pub async fn supervise(membership: Arc<Membership>, shutdown: Shutdown) {
                 continue;
             }
             tokio::select! {
-                () = tokio::time::sleep(SUPERVISE_INTERVAL) => {}
+                () = doze(SUPERVISE_INTERVAL) => {}
                 () = learner_catches_up(cluster, round) => {}
                 changed = facts.changed() => if changed.is_err() { return },
             }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use openraft::async_runtime::watch::WatchReceiver as _;
+use pinfold_common::idle::doze;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -83,6 +84,7 @@ async fn publish(
     let mut server = observer.raft.server_metrics();
     let mut applied = observer.state.applied();
     loop {
+        let next_update = Instant::now() + MIN_UPDATE_INTERVAL;
         applied.mark_unchanged();
         let now = observer.status();
         let has_ended = now.role == Role::Stopped;
@@ -103,14 +105,16 @@ async fn publish(
             },
             // This cannot fail, because the state owns the sender, and this loop keeps the state alive.
             Ok(()) = applied.changed() => {}
-            () = tokio::time::sleep(config.heartbeat_interval) => {}
+            () = doze(config.election_timeout_min) => {}
             () = stopping.cancelled() => {
                 status.send_modify(|status| status.role = Role::Stopped);
                 return;
             }
         }
         // If the channel is closed, the next iteration handles that.
-        let _ = tokio::time::timeout(MIN_UPDATE_INTERVAL, server.changed()).await;
+        if let Some(left) = next_update.checked_duration_since(Instant::now()) {
+            let _ = tokio::time::timeout(left, server.changed()).await;
+        }
     }
 }
 
@@ -119,7 +123,7 @@ async fn publish(
 async fn purge_log(raft: Raft, config: RaftConfig, status: watch::Receiver<RaftStatus>, stopping: CancellationToken) {
     let mut last = Instant::now();
     let interval = BACKLOG_INTERVAL.min(config.snapshot_interval);
-    while stopping.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
+    while stopping.run_until_cancelled(doze(interval)).await.is_some() {
         let backlog = {
             let status = status.borrow();
             if status.role == Role::Stopped {

@@ -39,7 +39,6 @@ use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
 use prost::Message;
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
 
 use self::counts::Counter;
 use self::plan::away::{Assessment, AwayDetector, Observations, Rules};
@@ -257,10 +256,8 @@ async fn watch_copies(repin: &Repin) {
 
 async fn detect_failures(repin: &Repin) {
     let mut detector = AwayDetector::default();
-    let mut ticks = tokio::time::interval(DETECTION_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        pinfold_common::idle::doze(DETECTION_INTERVAL).await;
         match repin.cluster.leading_term() {
             Some(term) => detect_once(repin, term, &mut detector).await,
             None => {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use pinfold_common::backoff::Backoff;
+use pinfold_common::idle::doze;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::known_size;
 use pinfold_proto::connector::holdings_reply::Answer;
@@ -56,7 +57,7 @@ pub(super) async fn run(repin: &Repin) {
     let mut last_search: Option<Instant> = None;
     let mut lull: Option<Lull> = None;
     loop {
-        tokio::time::sleep(pause).await;
+        doze(pause).await;
         let Some(term) = repin.cluster.leading_term() else {
             backoff.reset();
             pause = backoff.pause();

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use pinfold_common::idle::doze;
 use pinfold_common::{Error, Result};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Repin;
 use super::plan::spread::{self, Spread};
@@ -29,7 +30,7 @@ pub(super) async fn run(repin: &Repin) {
                 if repin.spread().is_none() { RETRY_PAUSE } else { MIN_PAUSE }
             }
         };
-        sleep(pause).await;
+        doze(pause).await;
     }
 }
 

@@ -12,6 +12,7 @@ pub mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::idle::doze;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::storage::Setting;
@@ -46,7 +47,7 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
             {
                 tracing::debug!(%error, "cannot record the size of the pins");
             }
-            tokio::time::sleep(INTERVAL).await;
+            doze(INTERVAL).await;
         }
     };
     shutdown.race(work).await;

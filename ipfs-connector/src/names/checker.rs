@@ -10,12 +10,13 @@ use futures::stream::FuturesUnordered;
 use ipfs_network::names::Names;
 use pinfold_common::Result;
 use pinfold_common::content_address::Content;
+use pinfold_common::idle::doze;
 use pinfold_common::model::names::NamesView;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::Checked;
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::types::{Following, Name};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 
 use super::{PARALLEL_NAMES, TICK, look_up_with_record, report};
@@ -79,7 +80,7 @@ impl Checker {
                 Some((label, has_failed)) = running.next() => {
                     attempts.entry(label).or_default().record_end(has_failed);
                 }
-                () = sleep(TICK) => {}
+                () = doze(TICK) => {}
             }
         }
     }

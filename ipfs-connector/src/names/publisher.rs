@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use ipfs_network::ipns::Record;
 use ipfs_network::names::Records;
+use pinfold_common::idle::doze;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::model::names::{NamesView, current, key, text};
 use pinfold_common::model::peerset::PeersHandle;
@@ -17,7 +18,7 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::Outranked;
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::types::{Name, SignedRecord};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::{PARALLEL_NAMES, TICK, report};
@@ -88,7 +89,7 @@ impl Publisher {
     pub async fn run(&self) {
         let mut attempts: HashMap<RecordId, Attempt> = HashMap::new();
         loop {
-            sleep(TICK).await;
+            doze(TICK).await;
             if self.worker.is_requested() {
                 attempts.clear();
             }

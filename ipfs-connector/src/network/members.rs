@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use pinfold_common::PeerId;
+use pinfold_common::idle::doze;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::model::peerset::{PeerState, PeersHandle};
 use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
@@ -12,7 +13,7 @@ use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::choice::Candidates;
 
@@ -74,6 +75,6 @@ pub async fn follow(channels: Channels, monitor: String, peers: PeersHandle, mem
             *members = now;
             has_changed
         });
-        sleep(INTERVAL).await;
+        doze(INTERVAL).await;
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use ipfs_node::{EmbeddedNode, Goal, Remainder};
 use pinfold_common::Cid;
 use pinfold_common::files::{PRIVATE, write_atomically};
+use pinfold_common::idle::doze;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
@@ -17,7 +18,6 @@ use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Cursor, RemovalsCall, RemovalsReply};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Removal;
-use tokio::time::sleep;
 
 use self::sparing::{Purge, Spared, groups};
 use crate::collection::{Collector, keeps, log_name};
@@ -85,7 +85,7 @@ impl Purger {
         let mut position = store.position();
         let mut progress = self.load().await;
         loop {
-            sleep(INTERVAL).await;
+            doze(INTERVAL).await;
             position.mark_unchanged();
             let Some(cursor) = store.cursor() else { continue };
             if log_name(&cursor) != progress.log {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ipfs_blockstore::store::{ScrubState, ScrubStep, Store};
 use ipfs_blockstore::{Result, now};
+use pinfold_base::idle::doze;
 use pinfold_base::worker::{Run, Worker};
 use tokio::time::{Instant, sleep};
 
@@ -58,7 +59,7 @@ pub async fn keep_time(store: Store) {
                 tracing::debug!(%error, "cannot save the running time; retrying");
             }
         }
-        sleep(TEMP_PIN_INTERVAL).await;
+        doze(TEMP_PIN_INTERVAL).await;
     }
 }
 

@@ -13,6 +13,7 @@ pub mod files;
 mod grpc;
 #[cfg(feature = "http-client")]
 pub mod http_client;
+pub mod idle;
 pub mod ids;
 pub mod key_set;
 pub mod memory;

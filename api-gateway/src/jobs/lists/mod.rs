@@ -12,6 +12,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use pinfold_common::Result;
+use pinfold_common::idle::doze;
 use pinfold_common::model::names::{NamesView, current};
 use pinfold_common::program::workers::{Run, Worker};
 use pinfold_common::rpc::channel::call;
@@ -79,7 +80,7 @@ impl Lists {
         let work = || async {
             let mut rounds: HashMap<String, Round> = HashMap::new();
             loop {
-                sleep(TICK).await;
+                doze(TICK).await;
                 self.run_due_rounds(&mut rounds).await;
             }
         };
