@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::byte_rate::ByteRate;
+use pinfold_common::idle::doze;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
 use pinfold_proto::ids::CidBytes;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::Channel;
@@ -38,6 +39,8 @@ const MESSAGE_QUEUE: usize = 1024;
 /// Maximum time between two calls of the scheduler. Regular calls are needed, because the scheduler delays some reads
 /// of the table.
 const TICK: Duration = Duration::from_millis(100);
+/// The same when there has been no work for this time.
+const IDLE_TICK: Duration = Duration::from_secs(1);
 /// Delay after a failed read or update of the table.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Minimum time by which the system clock must be set back for operations to be rescheduled.
@@ -140,7 +143,8 @@ pub struct QueueTask {
     /// The Unix time of `started` in milliseconds, as computed in the last step. It decreases if the system clock is
     /// set back.
     started_ms: i64,
-    tick: Interval,
+    /// When the scheduler has last had an operation or a change, or was not permitted to work.
+    busy_at: Instant,
 }
 
 /// Creates the task and its handle.
@@ -191,8 +195,7 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
         messages: sender,
         shutdown,
     };
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let task = QueueTask {
         scheduler: Scheduler::new(concurrent_pins),
         worker: Arc::new(worker),
@@ -205,7 +208,7 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
         started: Instant::now(),
         // The clock may have been set back before this start, so the first step must reschedule operations.
         started_ms: i64::MAX,
-        tick,
+        busy_at: Instant::now(),
     };
     (queue, task)
 }
@@ -242,7 +245,7 @@ impl QueueTask {
         tokio::select! {
             // `recv_many` never returns 0, because the worker has a sender.
             _ = self.messages.recv_many(&mut messages, MESSAGE_QUEUE) => {}
-            _ = self.tick.tick() => {}
+            () = doze(if self.busy_at.elapsed() < IDLE_TICK { TICK } else { IDLE_TICK }) => {}
         }
         let now = self.started.elapsed();
         self.check_clock(now);
@@ -254,6 +257,9 @@ impl QueueTask {
                     Event::Pause(reason)
                 }
             };
+            if !matches!(event, Event::RowsRead(..)) {
+                self.busy_at = Instant::now();
+            }
             self.scheduler.handle(event, now);
         }
         if self.latency.has_changed().unwrap_or(false) {
@@ -262,11 +268,12 @@ impl QueueTask {
         }
         // Unpin operations may start even when the disk is full, because they free space.
         let is_up = self.worker.health.is_up();
-        let permitted = Event::Permitted {
-            pins: is_up && !self.worker.health.are_pins_paused(),
-            unpins: is_up && *self.caught_up.borrow(),
-        };
-        self.scheduler.handle(permitted, now);
+        let pins = is_up && !self.worker.health.are_pins_paused();
+        let unpins = is_up && *self.caught_up.borrow();
+        if !pins || !unpins || !self.scheduler.is_idle() {
+            self.busy_at = Instant::now();
+        }
+        self.scheduler.handle(Event::Permitted { pins, unpins }, now);
         for action in self.scheduler.actions(now) {
             self.carry_out(action);
         }

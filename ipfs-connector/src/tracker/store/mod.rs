@@ -6,6 +6,7 @@
 //! consistent. Lost rows are restored from the pinset. The pinset does not say who created the pin on the IPFS node, so
 //! this peer never unpins the CIDs of restored rows. See `docs/reference/storage.md`.
 
+mod empty_classes;
 mod numbers;
 mod rows;
 mod schema;
@@ -33,6 +34,7 @@ pub use status_changes::StatusChanges;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::empty_classes::{Emptiness, EmptyClasses};
 use self::rows::Statements;
 use crate::error::{ConnectorError, Result};
 use crate::tracker::plan::item::{ChangedRow, HoldReason, Item, Operation, PinsetEntry, PriorityClass};
@@ -217,6 +219,7 @@ struct Shared {
     node: Mutex<Option<Vec<u8>>>,
     counts: Counts,
     status_changes: StatusChanges,
+    empty_classes: EmptyClasses,
     /// Exists only if somebody follows it.
     row_changes: OnceLock<StatusChanges>,
 }
@@ -248,6 +251,7 @@ impl Store {
         let opened = schema::prepare(&mut connection).await?;
         let readers = schema::readers(&path, READERS);
         let shared = Arc::new(Shared {
+            empty_classes: EmptyClasses::default(),
             position: watch::Sender::new(opened.cursor.as_ref().map_or(0, |cursor| cursor.index)),
             cursor: Mutex::new(opened.cursor),
             rebuilt_index: AtomicU64::new(opened.rebuilt_index),
@@ -410,8 +414,22 @@ impl Store {
     /// Returns due operations of one class, earliest first. `after` is the position of the last row already read: the
     /// time of its next attempt, and its row ID.
     pub async fn due(&self, class: PriorityClass, now_ms: i64, after: (i64, i64), limit: usize) -> Result<Vec<Item>> {
+        let empty_classes = &self.shared.empty_classes;
+        let version = empty_classes.version();
+        let known = empty_classes.get(class);
+        if known == Some(Emptiness::NothingScheduled) {
+            return Ok(Vec::new());
+        }
         let mut connection = self.reader().await?;
-        rows::due(&mut connection, class, now_ms, after, limit).await
+        let due = rows::due(&mut connection, class, now_ms, after, limit).await?;
+        if due.is_empty() {
+            // While the table changes, a second query would be wasted.
+            let is_idle = known == Some(Emptiness::NothingDue);
+            let has_none = is_idle && rows::due(&mut connection, class, i64::MAX, (i64::MIN, 0), 1).await?.is_empty();
+            let emptiness = if has_none { Emptiness::NothingScheduled } else { Emptiness::NothingDue };
+            empty_classes.record(class, emptiness, version);
+        }
+        Ok(due)
     }
 
     /// Returns due operations of one class, latest first.

@@ -127,6 +127,7 @@ impl Writer {
             next = Instant::now() + if group.len() < BUSY_COMMANDS { MIN_INTERVAL } else { BUSY_INTERVAL };
             let mut replies = Vec::new();
             let written = self.write(std::mem::take(&mut group), &mut replies).await;
+            self.shared.empty_classes.forget();
             let effects = std::mem::take(&mut self.effects);
             match &written {
                 Ok(()) => self.publish(effects),
