@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use ctl::local::cluster::{Cluster, Ipfs};
 use futures::future::try_join_all;
-use multihash_codetable::{Code, MultihashDigest as _};
+use ipfs_unixfs::HashFunction;
 use pinfold_test_http::{Client, Request};
 use pinfold_tests::content;
 use tokio_util::io::ReaderStream;
@@ -195,7 +195,7 @@ fn write_rate(files: &Files) -> std::io::Result<Duration> {
 fn hash_rate() -> f64 {
     let data = content::bytes(1, HASHED_BYTES);
     let started = Instant::now();
-    let _digest = std::hint::black_box(Code::Sha2_256.digest(&data));
+    let _digest = std::hint::black_box(HashFunction::SHA2_256.digest(&data));
     HASHED_BYTES as f64 / 1e6 / started.elapsed().as_secs_f64()
 }
 

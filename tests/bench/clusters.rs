@@ -1,5 +1,5 @@
-//! The default benchmark: uses clusters of one and three peers over REST and gRPC. This module also starts the clusters
-//! for the other benchmarks.
+//! The parts beyond the default ones. Some share clusters of one and three peers over REST and gRPC. This module
+//! also starts the clusters for the other benchmarks.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,36 +29,14 @@ use crate::{
 
 pub const TIMEOUT: Duration = Duration::from_secs(300);
 const BATCH_SIZE: u64 = 100;
+const WITH_SHARED_CLUSTER: [Part; 8] =
+    [Part::Rest, Part::Grpc, Part::Batches, Part::Spread, Part::Lists, Part::Add, Part::Gap, Part::Restart];
 
 pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), BenchError> {
     let folder = tempfile::Builder::new().prefix("pinfold-bench-").tempdir()?;
     let rate = crate::disk::fdatasync_rate(report, folder.path(), Duration::from_secs(1))?;
-    let has_own_cluster = |part: &Part| match part {
-        Part::AddKubo
-        | Part::PinKubo
-        | Part::SmallFiles
-        | Part::Store
-        | Part::Bitswap
-        | Part::Sweep
-        | Part::Backup
-        | Part::Collection
-        | Part::Distance
-        | Part::Objects
-        | Part::Read
-        | Part::Proposals
-        | Part::Expiry
-        | Part::Users => true,
-        Part::Rest
-        | Part::Grpc
-        | Part::Batches
-        | Part::Spread
-        | Part::Lists
-        | Part::Add
-        | Part::Gap
-        | Part::Restart => false,
-    };
-    let needs_no_shared_cluster = arguments.only.iter().all(has_own_cluster) && !arguments.only.is_empty();
-    for &peers in arguments.peers.iter().filter(|_| !needs_no_shared_cluster) {
+    let needs_shared_cluster = WITH_SHARED_CLUSTER.into_iter().any(|part| arguments.wants(part));
+    for &peers in arguments.peers.iter().filter(|_| needs_shared_cluster) {
         let cluster = start(folder.path().join(format!("peers{peers}")), peers).await?;
         measure_cluster(report, &cluster, peers, rate, arguments).await?;
         cluster.stop().await;

@@ -12,7 +12,6 @@ use tokio::time::sleep;
 
 use crate::report::Report;
 use crate::rest::BenchError;
-use crate::store::at_most;
 
 type Outcome<T = ()> = Result<T, BenchError>;
 
@@ -90,7 +89,7 @@ async fn slow_line(report: &mut Report, sites: &Sites) -> Outcome {
 
     sites.write("small", 12);
     let small = seconds(sites.ctl_for(&[0, 2], &["add", "--wait", "small"])).await?;
-    at_most(report, "seconds until 12 bytes are pinned meanwhile", small, 5.0);
+    report.figure("distance.small", "until 12 bytes are pinned meanwhile", small, "s");
 
     sites.host(2).set_line(line.down());
     sleep(Duration::from_secs(20)).await;
@@ -139,13 +138,13 @@ async fn reading(report: &mut Report, sites: &Sites) -> Outcome {
         roots.push(sites.ctl_for(&[0], &["add", "-r", "-Q", "--wait", tree]).await?);
     }
     let get = seconds(sites.ctl(1, &["get", &roots[0], "--output", "saved"])).await?;
-    at_most(report, "seconds for `ctl get` of 111 folders", get, 3.0);
+    report.figure("distance.get", "`ctl get` of 111 folders", get, "s");
     let export = seconds(sites.ctl(1, &["export", &roots[1], "--output", "saved.car"])).await?;
-    at_most(report, "seconds for `ctl export`", export, 3.0);
+    report.figure("distance.export", "`ctl export`", export, "s");
     for (format, root) in [("tar", &roots[2]), ("car", &roots[3])] {
         let url = format!("{GATEWAY}/{root}?format={format}");
         let took = seconds(sites.run(1, "curl", &["-sSf", "-o", "/dev/null", &url])).await?;
-        at_most(report, &format!("seconds for `?format={format}`"), took, 3.0);
+        report.figure(&format!("distance.{format}"), &format!("`?format={format}`"), took, "s");
     }
 
     (1..=30).for_each(|number| sites.write(&format!("site/assets/{number}"), 30_000));

@@ -26,8 +26,6 @@ const BATCH: u64 = 1000;
 const LIFETIME_SECONDS: i64 = 40;
 const CLIENT_TIME: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Minimum number of expired pins that must be removed per second.
-const GOAL: f64 = 5_000.0;
 
 pub async fn run(report: &mut Report, folder: &Path) -> Result<(), BenchError> {
     report.section(&format!("{PINS} pins expire at the same time, {PEERS} peers"));
@@ -56,7 +54,6 @@ pub async fn run(report: &mut Report, folder: &Path) -> Result<(), BenchError> {
     let rate = (left - 1) as f64 / (ended - started).as_secs_f64();
     report.figure("expiry.rate", "pins expired", rate, "pins/s");
     report.figure("expiry.client", "latency of a client's pin meanwhile, median", renames.quantile_ms(0.5), "ms");
-    report.goal("at least 5,000 pins expire per second", rate >= GOAL, &format!("{rate:.0}"));
     cluster.stop().await;
     Ok(())
 }

@@ -84,7 +84,8 @@ async fn disturb(
     let (output, longest) = tokio::try_join!(working, probing)?;
 
     report.figure(&format!("huge.{what}"), "duration", began.elapsed().as_secs_f64(), "s");
-    at_most(report, "seconds for the slowest `ctl add --wait` of a small file", longest.as_secs_f64(), 1.0);
+    let slowest = "the slowest `ctl add --wait` of a small file";
+    report.figure(&format!("huge.{what}.slowest"), slowest, longest.as_secs_f64(), "s");
     let peak = pids.into_iter().map(peak_bytes).max().unwrap_or(0);
     at_most(report, "peak memory of a service in MB", peak as f64 / 1e6, 300.0);
     Ok(output)

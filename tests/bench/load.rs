@@ -88,6 +88,13 @@ impl Http {
         Http { client: Client::with_timeout(authority, TIMEOUT), authorization }
     }
 
+    /// Returns the size of the body of a response, without looking at it.
+    pub async fn size_of(&self, method: &str, path: &str) -> std::io::Result<u64> {
+        let mut bytes = 0;
+        self.client.send_and_read(&Request::new(method, path), |data| bytes += data.len() as u64).await?;
+        Ok(bytes)
+    }
+
     /// Sends a request. Returns the status, the size of the body and its number of lines, or `None` if the connection
     /// failed.
     pub async fn send(&self, method: &str, path: &str) -> Option<(u16, u64, u64)> {

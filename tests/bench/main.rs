@@ -13,6 +13,7 @@ mod distance;
 mod etcd;
 mod expiry;
 mod failover;
+mod headline;
 mod huge_pin;
 mod index_cost;
 mod large;
@@ -104,9 +105,15 @@ struct Arguments {
     /// Write the results to this file as JSON
     #[arg(long)]
     save: Option<std::path::PathBuf>,
-    /// Run only these parts
+    /// Draw the comparisons of the default parts, and write them to this file as SVG
+    #[arg(long, value_name = "FILE")]
+    chart: Option<std::path::PathBuf>,
+    /// Run these parts instead of the default ones, which are those from `uploads` to `growth`
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
+    /// Run all parts
+    #[arg(long, conflicts_with = "only")]
+    all: bool,
     /// Numbers of concurrent clients
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256])]
     clients: Vec<usize>,
@@ -117,14 +124,27 @@ struct Arguments {
 
 impl Arguments {
     fn wants(&self, part: Part) -> bool {
-        self.only.is_empty() || self.only.contains(&part)
+        let is_default = self.only.is_empty() && headline::PARTS.contains(&part);
+        self.all || is_default || self.only.contains(&part)
     }
 }
 
-/// Parts of the default benchmark. `Rest`, `Grpc` and `Batches` measure a cluster of one peer and one of three peers.
+/// Parts of the benchmark. `Rest`, `Grpc` and `Batches` measure a cluster of one peer and one of three peers.
 /// `Spread` to `Restart` need three peers. All other parts start their own clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
+    /// Separate small uploads, beside Kubo and Garage
+    Uploads,
+    /// The upload, the copy and the first read of a large file, beside Kubo
+    LargeFile,
+    /// The copy of many small files, beside their upload
+    SmallCopies,
+    /// Accepted pins, beside IPFS Cluster
+    Accepted,
+    /// The processor time of three idle peers, beside IPFS Cluster
+    Idle,
+    /// What is written for a block while the store grows to 2 million of them
+    Growth,
     Rest,
     Grpc,
     Batches,
@@ -191,7 +211,10 @@ async fn main() -> std::process::ExitCode {
             (Some(which), _, _) => failover::run(&mut report, which, arguments.items).await,
             (None, Some(api), _) => rest::run(&mut report, api, &arguments).await,
             (None, None, Some(peers)) => large::run(&mut report, peers).await,
-            (None, None, None) => clusters::run(&mut report, &arguments).await,
+            (None, None, None) => {
+                headline::run(&mut report, &arguments).await?;
+                clusters::run(&mut report, &arguments).await
+            }
         }
     };
     let outcome = tokio::select! {

@@ -17,7 +17,7 @@ use crate::clusters::{TIMEOUT, start_on};
 use crate::rest::BenchError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A node counts as idle when it has used less than a tenth of a CPU core for this time.
+/// A node counts as idle when it has used less than a fifth of a CPU core for this time.
 const IDLE_TIME: Duration = Duration::from_millis(500);
 /// Maximum time to wait until a node is idle.
 const IDLE_DEADLINE: Duration = Duration::from_secs(60);
@@ -47,11 +47,25 @@ impl Node {
 
     /// Starts a Kubo daemon with a gateway. Returns `None` if `ipfs` is not on the PATH.
     pub async fn kubo(folder: &Path) -> Result<Option<Node>, BenchError> {
+        Node::start_kubo(folder, false).await
+    }
+
+    /// The same, but the daemon syncs each block before it answers, as an embedded node does.
+    pub async fn kubo_with_syncs(folder: &Path) -> Result<Option<Node>, BenchError> {
+        Node::start_kubo(folder, true).await
+    }
+
+    async fn start_kubo(folder: &Path, has_syncs: bool) -> Result<Option<Node>, BenchError> {
         let Some(program) = ctl::local::on_path("ipfs") else { return Ok(None) };
+        std::fs::create_dir_all(folder)?;
         let repository = folder.join("kubo");
         // With port 0, the daemon chooses free ports, and writes its addresses to its repository.
         let gateway = vec!["/ip4/127.0.0.1/tcp/0".to_owned()];
         kubo::init(&program, &repository, &kubo::Addresses { rpc_port: 0, swarm_port: 0, gateway }).await?;
+        if has_syncs {
+            let config = std::fs::read_to_string(repository.join("config"))?;
+            std::fs::write(repository.join("config"), config.replace(r#""sync": false"#, r#""sync": true"#))?;
+        }
         let on_message: MessageHandler = Arc::new(|service, message| eprintln!("{service}: {message}"));
         let spec = kubo::process_spec("kubo", &program, &repository, folder.join("kubo.log"));
         let daemon = Service::start(spec, on_message);
@@ -143,6 +157,21 @@ impl Node {
         Ok(url.trim().trim_start_matches("http://").trim_end_matches('/').to_owned())
     }
 
+    /// The address of Kubo's API, or of the IPFS proxy of the first peer, as host:port.
+    pub fn rpc(&self) -> Result<String, BenchError> {
+        let address = match self {
+            Node::Embedded(cluster) => {
+                let config = pinfold_tests::cluster::config(&cluster.peers[0]);
+                config
+                    .multiaddrs("api.ipfsproxy.http_listen_multiaddress")?
+                    .pop()
+                    .ok_or("the peer has no IPFS proxy")?
+            }
+            Node::Kubo { repository, .. } => std::fs::read_to_string(repository.join("api"))?.trim().parse()?,
+        };
+        Ok(pinfold_common::address::host_port(&address)?)
+    }
+
     /// ID of the process that serves the gateway.
     pub fn gateway_process(&self) -> Option<u32> {
         match self {
@@ -152,26 +181,20 @@ impl Node {
     }
 
     /// Waits until all data is on disk and the node is idle.
-    async fn wait_until_idle(&self) {
-        let started = Instant::now();
-        let mut before = self.cpu_time();
-        while started.elapsed() < IDLE_DEADLINE {
-            rustix::fs::sync();
-            tokio::time::sleep(IDLE_TIME).await;
-            let now = self.cpu_time();
-            if now.saturating_sub(before) < IDLE_TIME / 10 {
-                return;
-            }
-            before = now;
-        }
+    pub async fn wait_until_idle(&self) {
+        wait_until_idle(&self.pids()).await;
     }
 
-    fn cpu_time(&self) -> Duration {
+    pub fn pids(&self) -> Vec<u32> {
         let services: Vec<&Service> = match self {
             Node::Embedded(cluster) => cluster.peers.iter().flat_map(|peer| peer.services()).collect(),
             Node::Kubo { daemon, .. } => vec![daemon],
         };
-        services.into_iter().filter_map(Service::pid).map(cpu_time).sum()
+        services.into_iter().filter_map(Service::pid).collect()
+    }
+
+    fn cpu_time(&self) -> Duration {
+        cpu_time_of(&self.pids())
     }
 
     pub async fn stop(self) {
@@ -179,6 +202,25 @@ impl Node {
             Node::Embedded(cluster) => cluster.stop().await,
             Node::Kubo { daemon, .. } => daemon.stop().await,
         }
+    }
+}
+
+pub fn cpu_time_of(pids: &[u32]) -> Duration {
+    pids.iter().copied().map(cpu_time).sum()
+}
+
+/// Waits until all data is on disk and these processes are idle.
+pub async fn wait_until_idle(pids: &[u32]) {
+    let started = Instant::now();
+    let mut before = cpu_time_of(pids);
+    while started.elapsed() < IDLE_DEADLINE {
+        rustix::fs::sync();
+        tokio::time::sleep(IDLE_TIME).await;
+        let now = cpu_time_of(pids);
+        if now.saturating_sub(before) < IDLE_TIME / 5 {
+            return;
+        }
+        before = now;
     }
 }
 

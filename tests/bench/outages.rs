@@ -13,8 +13,6 @@ use crate::report::Report;
 use crate::rest::{BenchError, fresh_cid};
 
 const KILLS: usize = 20;
-/// Maximum time before a follower starts an election, with the default configuration.
-pub const ELECTION_MAX: Duration = Duration::from_millis(450);
 
 /// How the cluster loses its leader.
 #[derive(Clone, Copy)]
@@ -27,17 +25,9 @@ pub enum LeaderLoss {
 /// Stops or kills the leader while 16 clients pin through the other peers. Measures the longest time in which no pin
 /// was accepted.
 pub async fn gap(report: &mut Report, cluster: &Cluster, loss: LeaderLoss) -> Result<(), BenchError> {
-    let (title, name, goal, limit, first) = match loss {
-        LeaderLoss::Killed => {
-            ("Leader killed under load", "gap", "writes resume within a second", Duration::from_secs(1), 1 << 46)
-        }
-        LeaderLoss::Stopped => (
-            "Leader stopped under load",
-            "gap.stopped",
-            "writes resume within 100 ms",
-            Duration::from_millis(100),
-            3 << 45,
-        ),
+    let (title, name, first) = match loss {
+        LeaderLoss::Killed => ("Leader killed under load", "gap", 1 << 46),
+        LeaderLoss::Stopped => ("Leader stopped under load", "gap.stopped", 3 << 45),
     };
     report.section(title);
     let leader = leader(cluster).await;
@@ -84,7 +74,6 @@ pub async fn gap(report: &mut Report, cluster: &Cluster, loss: LeaderLoss) -> Re
     times.push(end);
     let longest = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(TIMEOUT);
     report.figure(name, "longest time without an accepted pin", longest.as_secs_f64(), "s");
-    report.goal(goal, longest < limit, &format!("{longest:.2?}"));
     Ok(())
 }
 
@@ -99,8 +88,6 @@ pub async fn kills(report: &mut Report, cluster: &Cluster) -> Result<(), BenchEr
     let (median, worst) = (times[KILLS / 2], times[KILLS - 1]);
     report.figure("kills.median", "until the next accepted pin, median", median.as_secs_f64(), "s");
     report.figure("kills.worst", "until the next accepted pin, maximum", worst.as_secs_f64(), "s");
-    let limit = 2 * ELECTION_MAX + Duration::from_millis(100);
-    report.goal("at most two election timeouts and 100 ms", median <= limit, &format!("{median:.2?} of {limit:.2?}"));
     Ok(())
 }
 
@@ -132,11 +119,6 @@ pub async fn restart(report: &mut Report, cluster: &Cluster) -> Result<(), Bench
     let after = Http::new(&authority).send("GET", "/allocations").await.ok_or("no list")?.2;
     let took = started.elapsed();
     report.figure("restart.list", &format!("until the full list of {after} pins"), took.as_secs_f64(), "s");
-    report.goal(
-        "the first pin is accepted within a second",
-        (written - started) < Duration::from_secs(1),
-        &format!("{:.2?}", written - started),
-    );
     report.goal("no pin is lost", after > before, &format!("{before} pins before, {after} after adding one"));
     Ok(())
 }

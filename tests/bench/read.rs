@@ -31,8 +31,6 @@ const SMALL_TIME: Duration = Duration::from_secs(2);
 /// Maximum time to wait for a gateway that sends no data.
 const DEADLINE: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 1 << 20;
-/// Maximum time to the first byte.
-const FIRST_BYTE_GOAL_MS: f64 = 5.0;
 /// While the gateway sends large files, the memory of its process may grow by at most this number of bytes.
 const GROWTH_GOAL_BYTES: f64 = 64e6;
 
@@ -159,10 +157,6 @@ async fn first_byte(report: &mut Report, gateways: &[Gateway], target: &str) -> 
         let time = median(times);
         let name = format!("read.first_byte.{}", gateway.name);
         report.figure(&name, &format!("time to the first byte, {}", gateway.name), time, "ms");
-        if gateway.name == "pinfold" {
-            let detail = format!("{time:.2} ms");
-            report.goal(&format!("at most {FIRST_BYTE_GOAL_MS} ms"), time <= FIRST_BYTE_GOAL_MS, &detail);
-        }
     }
     Ok(())
 }

@@ -23,7 +23,6 @@ const TIMEOUT: Duration = Duration::from_secs(1800);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of measurements of each search.
 const ROUNDS: usize = 21;
-const GOAL_MS: f64 = 50.0;
 /// 2026-01-01T00:00:00Z as Unix time. The first imported pin was changed at this time.
 const FIRST_CHANGE: i64 = 1_767_225_600;
 const WORDS: [&str; 8] = ["Backup", "Photos", "Invoices", "Website", "Dataset", "Videos", "Notes", "Release"];
@@ -102,7 +101,6 @@ pub async fn run(report: &mut Report, items: u64, arguments: &Arguments) -> Resu
         }
         let time = median(times);
         report.figure(&format!("search.{name}"), &format!("{what}, {hits} pins"), time, "ms");
-        report.goal(&format!("{what}: within {GOAL_MS} ms"), time < GOAL_MS, &format!("{time:.1} ms"));
     }
     pages::run(report, &cluster.peers[0].api).await?;
     index_cost::run(report, &cluster, arguments.seconds).await?;

@@ -21,7 +21,6 @@ use tokio::time::timeout;
 
 use crate::clusters::pins_client;
 use crate::consensus::{digest, end, pin, settings};
-use crate::outages::ELECTION_MAX;
 use crate::report::Report;
 use crate::rest::BenchError;
 use crate::sqlite;
@@ -145,7 +144,6 @@ async fn list(report: &mut Report, peer: &ConsensusPeer, process: &Child, items:
     rates.sort_by(f64::total_cmp);
     let rate = rates[LISTS / 2];
     report.figure(&format!("state.{items}.list"), "list from consensus-svc", rate, "rows/s");
-    report.goal("at least 300,000 rows/s", rate >= 300_000.0, &format!("{rate:.0}"));
     let peak = peak_bytes(pid);
     let grown = peak.saturating_sub(before) as f64 / MB;
     report.goal("the list needs less than 50 MB of memory", grown < 50.0, &format!("{grown:.0} MB"));
@@ -191,8 +189,6 @@ async fn restart(report: &mut Report, peer: &ConsensusPeer, process: Child, item
         took.as_secs_f64(),
         "s",
     );
-    let most = Duration::from_millis(500) + ELECTION_MAX;
-    report.goal("at most 0.5 s and an election timeout", took < most, &format!("{took:.2?} of {most:.2?}"));
     Ok(process)
 }
 

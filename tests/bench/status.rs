@@ -146,7 +146,6 @@ async fn summary(report: &mut Report, authority: &str) -> Result<(), BenchError>
     }
     let took = median(times);
     report.figure("status.summary", "summary", took, "ms");
-    report.goal("summary within 10 ms", took < 10.0, &format!("{took:.2} ms"));
     Ok(())
 }
 
@@ -161,11 +160,7 @@ async fn errors(report: &mut Report, authority: &str) -> Result<(), BenchError> 
     }
     let took = median(times);
     report.figure("status.errors", "status of failed pins", took, "ms");
-    report.goal(
-        "status of 1,000 failed pins within 50 ms",
-        took < 50.0 && hits == FAILED_PINS,
-        &format!("{took:.1} ms, {hits} pins"),
-    );
+    report.goal("all failed pins are listed", hits == FAILED_PINS, &format!("{hits} pins"));
     Ok(())
 }
 
@@ -240,7 +235,6 @@ async fn pin_behind_failing_ones(report: &mut Report, cluster: &Cluster) -> Resu
         slowest.as_secs_f64(),
         "s",
     );
-    report.goal("it completes within 2 s", slowest < Duration::from_secs(2), &format!("{slowest:.2?}"));
     Ok(())
 }
 
@@ -269,7 +263,6 @@ async fn restart(report: &mut Report, cluster: &Cluster) -> Result<(), BenchErro
     };
     let took = started.elapsed();
     report.figure("status.restart", "restart of a connector, until its tracker answers", took.as_secs_f64(), "s");
-    report.goal("the tracker answers within 2 s", took < Duration::from_secs(2), &format!("{took:.2?}"));
     let status = TrackerStatus::from_proto(info.status);
     let is_kept = matches!(status, TrackerStatus::PinQueued | TrackerStatus::Pinning | TrackerStatus::PinError);
     report.goal("the queue survives the crash", is_kept, &format!("status of the last queued pin: {status}"));

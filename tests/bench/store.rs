@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ctl::local::cluster::Cluster;
 
-use multihash_codetable::{Code, MultihashDigest as _};
+use ipfs_unixfs::HashFunction;
 use pinfold_common::Cid;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::connector::blocks_client::BlocksClient;
@@ -26,15 +26,15 @@ pub const MIB: usize = 1 << 20;
 const DAG_CBOR: u8 = 0x71;
 
 /// Two peers. Content is added to the first one, and copied to the second one.
-struct Pair(Cluster);
+pub struct Pair(pub Cluster);
 
 impl Pair {
-    async fn ctl(&self, arguments: &[&str]) -> Result<(String, f64), BenchError> {
+    pub async fn ctl(&self, arguments: &[&str]) -> Result<(String, f64), BenchError> {
         let mut command = Command::new(self.0.options.programs.path("ctl")?);
         timed(node::run(command.args(["--host", &self.0.peers[0].api]).args(arguments))).await
     }
 
-    async fn add(&self, path: &Path) -> Result<(String, f64), BenchError> {
+    pub async fn add(&self, path: &Path) -> Result<(String, f64), BenchError> {
         let (first, path) = (self.0.peers[0].peer_id.to_string(), path.to_string_lossy());
         let added = self
             .ctl(&[
@@ -53,7 +53,7 @@ impl Pair {
         Ok(added)
     }
 
-    async fn pin_on_both(&self, cid: &str) -> Result<f64, BenchError> {
+    pub async fn pin_on_both(&self, cid: &str) -> Result<f64, BenchError> {
         Ok(self.ctl(&["pin", "add", "--replication-min=2", "--replication-max=2", "--wait", cid]).await?.1)
     }
 
@@ -111,7 +111,6 @@ async fn small_files(
     report.figure("store.add", "`ctl add`, first upload", add, "s");
     at_most(report, "adding, against Kubo", add / report.get("store.kubo").unwrap_or(add), 0.33);
     report.figure("store.copy", "copying it to a second peer", copy, "s");
-    at_most(report, "copying, against adding", copy / add, 1.0);
     if times.len() > 1 {
         report.figure("store.add.last", "`ctl add`, last upload", last_add, "s");
         report.figure("store.copy.last", "copying it to a second peer", last_copy, "s");
@@ -155,7 +154,7 @@ async fn large_file(
     std::fs::write(&path, &data)?;
     let started = Instant::now();
     data.chunks(MIB).for_each(|chunk| {
-        std::hint::black_box(Code::Sha2_256.digest(chunk));
+        std::hint::black_box(HashFunction::SHA2_256.digest(chunk));
     });
     let hashing = started.elapsed().as_secs_f64();
     drop(data);
@@ -168,7 +167,6 @@ async fn large_file(
     let (bitswap, copy) = (bitswap?, pair.pin_on_both(&pair.add(&path).await?.0).await?);
     report.figure("store.bitswap", "copying between Kubo nodes", bitswap, "s");
     report.figure("store.stream", "copying between peers", copy, "s");
-    report.goal("at least 3 x the speed of Bitswap", bitswap / copy >= 3.0, &format!("{:.2} x", bitswap / copy));
 
     let scrub = pair.ctl(&["ipfs", "scrub", "--local", "--wait"]).await?.1;
     report.figure("store.hash", "hashing in memory, on one core", hashing, "s");

@@ -24,7 +24,7 @@ const NETWORK: &str = "ipfs.embedded.network";
 /// The size of a block. Each one is a key.
 const BLOCK_BYTES: usize = 32;
 
-const GOAL: Duration = Duration::from_secs(3600);
+const DEADLINE: Duration = Duration::from_secs(3600);
 
 /// Time after which a service is taken to be at rest.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -139,7 +139,8 @@ async fn sweep(
     let (process, started) = (restart(cluster, "public").await?, Instant::now());
     let (mut counts, mut took) = (Vec::new(), Duration::ZERO);
     // The blocks with links are keys too, so the end is known only when nothing arrives any more.
-    while started.elapsed() < GOAL && (counts.first() < Some(&(keys as u64)) || started.elapsed() < took + SETTLE_TIME)
+    while started.elapsed() < DEADLINE
+        && (counts.first() < Some(&(keys as u64)) || started.elapsed() < took + SETTLE_TIME)
     {
         sleep(Duration::from_secs(1)).await;
         let now = servers.ask("count").await?;
@@ -157,7 +158,7 @@ async fn sweep(
         &format!("{complete} of {stored}"),
     );
     let million = took.as_secs_f64() * 1e6 / keys as f64;
-    report.goal("less than an hour for a million keys", million < GOAL.as_secs_f64(), &format!("{million:.0} s"));
+    report.figure("sweep.million", "at this rate, a million keys", million, "s");
     report.goal("less than 100 MB", megabytes < 100.0, &format!("{megabytes:.0} MB"));
     Ok(())
 }

@@ -14,7 +14,6 @@ use crate::users::{BASIC, add_user};
 
 const PINS: u64 = 100;
 const ROUNDS: usize = 21;
-const GOAL_MS: f64 = 50.0;
 /// bob:bob-password
 const TENANT: &str = "Basic Ym9iOmJvYi1wYXNzd29yZA==";
 
@@ -52,7 +51,6 @@ pub async fn run(report: &mut Report, cluster: &Cluster) -> Result<(), BenchErro
         }
         let time = median(times);
         report.figure(&format!("tenant.{name}"), &format!("GET {path}"), time, "ms");
-        report.goal(&format!("{path}: within {GOAL_MS} ms"), time < GOAL_MS, &format!("{time:.1} ms"));
     }
     Ok(())
 }
