@@ -4,6 +4,7 @@
 
 mod changed_pins;
 pub mod fanout;
+mod last_allocation;
 mod names;
 mod pin_stream;
 mod streams;
@@ -92,6 +93,7 @@ pub struct Cluster {
     state: StateClient<Channel>,
     monitor: MonitorClient<Channel>,
     node: NodeClient<Channel>,
+    pub(crate) last_allocation: last_allocation::LastAllocation,
     last_index: Mutex<LastIndex>,
     /// The cached directory and the time of its last refresh. A refresh holds the lock, so only one runs at a time.
     directory: tokio::sync::Mutex<(Option<Instant>, Arc<Directory>)>,
@@ -148,6 +150,7 @@ impl Cluster {
             peername,
             zone_tag: pinfold_common::model::zone::DEFAULT_TAG.to_owned(),
             guessed: None,
+            last_allocation: last_allocation::LastAllocation::default(),
             transfers: Transfers::new(channels.clone(), peers.clone(), Some(services.connector.clone())),
             peers,
             services: services.clone(),

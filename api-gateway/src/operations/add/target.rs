@@ -138,7 +138,15 @@ impl Target for Cluster {
             user_allocations: peers_to_bytes(user_allocations),
             size_bytes,
         };
-        let reply = call(WHAT, READ_DEADLINE, self.pins().allocate_for_add(traced(request))).await?;
+        let is_alone = self.view().peerset.peers.len() == 1;
+        let reply = match self.last_allocation.get(&request).filter(|_| is_alone) {
+            Some(reply) => reply,
+            None => {
+                let reply = call(WHAT, READ_DEADLINE, self.pins().allocate_for_add(traced(request.clone()))).await?;
+                self.last_allocation.set(request, reply.clone());
+                reply
+            }
+        };
         Ok(Allocation {
             peers: peers_from_bytes(&reply.allocations).map_err(|error| error.context(WHAT))?,
             everywhere: reply.everywhere,
