@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::stream;
 use http_body_util::BodyExt as _;
+use ipfs_unixfs::content::check_in_background;
 use ipfs_unixfs::{Block, InvalidBlock, Verified};
 use parking_lot::Mutex;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, explain};
@@ -119,7 +120,7 @@ impl Request {
         let checked = if self.peer.is_own {
             blocks.map(|block| Ok(Verified::unchanged(block.cid, block.data))).collect()
         } else {
-            Verified::check_in_background(blocks.collect()).await
+            check_in_background(blocks.collect()).await
         };
         let mut checked = checked.into_iter();
         are_found.into_iter().map(|is_found| is_found.then(|| checked.next()).flatten()).collect()

@@ -40,6 +40,7 @@ use ipfs_blockstore::recent::RecentBlocks;
 use ipfs_blockstore::store::{Enqueued, Options, Store, TempPin, Usage};
 
 use ipfs_network::exchange::{BlockExchange, Gateways, Providers};
+use ipfs_unixfs::content::check_in_background;
 use ipfs_unixfs::{Verified, inline_data};
 use multiaddr::Protocol;
 use parking_lot::Mutex;
@@ -231,7 +232,7 @@ impl Inner {
     /// Verifies and queues blocks. Blocks with an identity CID are not stored.
     async fn enqueue(&self, blocks: Vec<Result<Block>>, temp_pin: &Arc<TempPin>) -> Result<(PutReport, Enqueued)> {
         self.set_busy();
-        let checked = Verified::check_in_background(blocks.into_iter().collect::<Result<_>>()?).await;
+        let checked = check_in_background(blocks.into_iter().collect::<Result<_>>()?).await;
         let mut blocks: Vec<Verified> = checked.into_iter().collect::<Result<_, _>>()?;
         blocks.retain(|block| inline_data(block.cid()).is_none());
 

@@ -24,11 +24,17 @@ pub fn on_all_cores<T: Sync, R: Send>(
     }
     let mut parts = items.chunks(items.len().div_ceil(threads));
     let first = parts.next().unwrap_or_default();
+    let work = &work;
     std::thread::scope(|scope| {
-        let others: Vec<_> = parts.map(|part| scope.spawn(|| work(part))).collect();
+        let start = |part| std::thread::Builder::new().spawn_scoped(scope, move || work(part)).map_err(|_| part);
+        let others: Vec<_> = parts.map(start).collect();
         let mut results = work(first);
         for other in others {
-            results.extend(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+            results.extend(match other {
+                Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+                // The process has reached its limit of threads.
+                Err(part) => work(part),
+            });
         }
         results
     })

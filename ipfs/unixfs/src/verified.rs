@@ -62,23 +62,6 @@ impl Verified {
         })
     }
 
-    /// The same on a blocking thread, unless the blocks are so small that the switch would take longer.
-    pub async fn check_in_background(blocks: Vec<Block>) -> Vec<Result<Verified, InvalidBlock>> {
-        const MAX_QUICK_BYTES: usize = 16 * 1024;
-
-        let is_quick = blocks.iter().map(|block| block.data.len()).sum::<usize>() <= MAX_QUICK_BYTES;
-        let check = move || Verified::check_all(&blocks);
-        if is_quick {
-            return check();
-        }
-        match tokio::task::spawn_blocking(check).await.map_err(tokio::task::JoinError::try_into_panic) {
-            Ok(checked) => checked,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is ending, and drops this task too.
-            Err(Err(_)) => std::future::pending().await,
-        }
-    }
-
     /// Creates a block from data that has been checked before and cannot have changed since then.
     pub fn unchanged(cid: Cid, data: Bytes) -> Verified {
         Verified(Block { cid, data })

@@ -8,6 +8,7 @@
 mod archive;
 mod car;
 mod changes;
+mod checking;
 mod directory;
 mod entries;
 mod error;
@@ -28,6 +29,7 @@ pub use self::tar::write_tar;
 pub use archive::{Archive, DEFAULT_GZIP_LEVEL, write_archive};
 pub use car::{ByteRange, Scope, write_car, write_export};
 pub use changes::{Change, changes};
+pub use checking::check_in_background;
 pub use directory::list;
 pub use entries::{Entry, EntryKind, describe};
 pub use error::ReadError;
