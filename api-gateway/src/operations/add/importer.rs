@@ -24,7 +24,7 @@ pub const MAX_TARGET_BYTES: usize = 4096;
 /// Number of bytes between two progress events.
 const PROGRESS_BYTES: u64 = 256 * 1024;
 /// The data of a file is hashed in portions of this size, on other threads.
-const HASHED_AT_ONCE_BYTES: usize = 2 * 1024 * 1024;
+pub(super) const HASHED_AT_ONCE_BYTES: usize = 2 * 1024 * 1024;
 const MAX_UNHASHED_CHUNKS: usize = 1024;
 /// A file up to this size is hashed in less time than the switch to another thread would take.
 const MAX_QUICK_BYTES: u64 = 16 * 1024;
@@ -102,6 +102,10 @@ struct OpenFile {
 }
 
 impl OpenFile {
+    fn has_whole_portion(&self) -> bool {
+        self.chunk_bytes >= HASHED_AT_ONCE_BYTES || self.chunks.len() >= MAX_UNHASHED_CHUNKS
+    }
+
     fn hash_chunks(&mut self) -> Vec<Block> {
         let mut blocks = Vec::new();
         self.builder.push_all(&std::mem::take(&mut self.chunks), &mut blocks);
@@ -170,11 +174,12 @@ impl Importer<'_, '_> {
         while let Some(chunk) = file.splitter.next_chunk() {
             file.chunk_bytes += chunk.len();
             file.chunks.push(chunk);
-        }
-        if file.chunk_bytes >= HASHED_AT_ONCE_BYTES || file.chunks.len() >= MAX_UNHASHED_CHUNKS {
-            let mut blocks;
-            (blocks, file) = in_background(move || (file.hash_chunks(), file)).await?;
-            self.upload.put_all(&mut blocks).await?;
+            // An upload must not wait for memory while it holds chunks, because the others may do the same.
+            if file.has_whole_portion() || self.upload.budget().is_scarce() {
+                let mut blocks;
+                (blocks, file) = in_background(move || (file.hash_chunks(), file)).await?;
+                self.upload.put_all(&mut blocks).await?;
+            }
         }
         let steps_before = file.bytes / PROGRESS_BYTES;
         file.bytes += data.len() as u64;

@@ -69,6 +69,11 @@ impl Budget {
         Budget { used_bytes: Arc::default(), ..self.clone() }
     }
 
+    /// Whether all uploads together have reserved more than half of their memory.
+    pub fn is_scarce(&self) -> bool {
+        self.free.available_permits() < self.limits.total_bytes / 2
+    }
+
     /// Starts a reservation of 0 bytes.
     pub fn reservation(&self) -> Reservation {
         Reservation { budget: self.clone(), bytes: 0 }

@@ -16,7 +16,9 @@ use super::unchanged::{Known, Recorder, Stamp, Stamper};
 use crate::failure::{Failure, Outcome};
 
 const READ_BYTES: usize = 256 * 1024;
+/// Limits of the chunks that are hashed together.
 const HASHED_AT_ONCE_BYTES: usize = 4 * 1024 * 1024;
+const HASHED_AT_ONCE_CHUNKS: usize = 1024;
 /// How often a file is read that changes meanwhile.
 const MAX_READS: usize = 3;
 
@@ -329,13 +331,16 @@ impl<'a> Builder<'a> {
             };
             self.outbox.count_read(length as u64);
             splitter.feed(&self.buffer[..length]);
-            chunks.extend(std::iter::from_fn(|| splitter.next_chunk()));
-            unhashed_bytes += length;
             // After a short read, the next one may take long.
-            if unhashed_bytes >= HASHED_AT_ONCE_BYTES || length < self.buffer.len() {
-                builder.push_all(&std::mem::take(&mut chunks), &mut blocks);
-                unhashed_bytes = 0;
-                blocks.drain(..).try_for_each(|block| self.outbox.block(block))?;
+            let is_short = length < self.buffer.len();
+            while let Some(chunk) = splitter.next_chunk() {
+                unhashed_bytes += chunk.len();
+                chunks.push(chunk);
+                if is_short || unhashed_bytes >= HASHED_AT_ONCE_BYTES || chunks.len() >= HASHED_AT_ONCE_CHUNKS {
+                    builder.push_all(&std::mem::take(&mut chunks), &mut blocks);
+                    unhashed_bytes = 0;
+                    blocks.drain(..).try_for_each(|block| self.outbox.block(block))?;
+                }
             }
         }
 

@@ -8,6 +8,7 @@ use ipfs_unixfs::Chunker;
 use pinfold_common::Code;
 use pinfold_common::ids::parse_cid;
 
+use super::super::importer::HASHED_AT_ONCE_BYTES;
 use super::super::sink::{BATCH_BYTES, QUEUE_BATCHES};
 use super::content::Content;
 use super::*;
@@ -245,7 +246,7 @@ async fn a_stalled_destination_is_dropped_after_the_deadline() {
     let early = tokio::time::timeout(stall_deadline / 2, &mut adding).await;
     assert!(early.is_err(), "the upload waits for the stalled destination");
     // `PIECE_BYTES` counts the piece of input that the importer is splitting into blocks.
-    let bound = (QUEUE_BATCHES as u64 + 3) * BATCH_BYTES as u64 + PIECE_BYTES;
+    let bound = (QUEUE_BATCHES as u64 + 3) * BATCH_BYTES as u64 + HASHED_AT_ONCE_BYTES as u64 + PIECE_BYTES;
     assert!(read.load(Ordering::Relaxed) <= bound, "{}", read.load(Ordering::Relaxed));
 
     let done = adding.await.unwrap();
@@ -305,4 +306,14 @@ async fn uploads_that_share_a_slow_line_do_not_fail_while_it_carries_data() {
     for done in futures::future::join_all((1..=3).map(upload)).await {
         assert_eq!(done.unwrap().failed, []);
     }
+}
+
+#[tokio::test]
+async fn an_upload_hashes_its_chunks_instead_of_waiting_for_more_memory() {
+    let limits = MemoryLimits { total_bytes: 2600 << 10, wait: Duration::from_secs(1), ..MemoryLimits::default() };
+    let context = AddContext::with_target(Arc::new(FakeCluster::new(&peers(1), 1)), PeerId::random());
+    let context = AddContext { budget: Budget::new(limits), ..context };
+    let (output, _events) = mpsc::channel(16);
+    let input = stream::iter(file("x", &vec![7; 3 << 20]));
+    assert!(add(&context, AddParams::default(), input, output).await.unwrap().pin.is_some());
 }
