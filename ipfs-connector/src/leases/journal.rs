@@ -6,17 +6,20 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use pinfold_common::files::{sync_folder, write_atomically};
+use ipfs_blockstore::is_unreadable;
+use pinfold_common::files::{PRIVATE, sync_folder, write_atomically};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 const FILE: &str = "journal";
 /// Maximum number of writes that wait.
 const MAX_WAITING: usize = 1024;
+/// The unit in which the kernel reports that it cannot read a file.
+const PAGE_BYTES: usize = 4096;
 const GROWTH_BYTES: usize = 64 * 1024;
 /// The file is written anew when it has this size, and twice the size that it had after the last time.
 const MIN_REWRITE_BYTES: u64 = 1024 * 1024;
@@ -69,13 +72,7 @@ impl Journal {
         let writer = Writer { folder: folder.to_owned(), file: None, used_bytes, rewrite_at: MIN_REWRITE_BYTES };
         let (sender, queue) = mpsc::channel(MAX_WAITING);
         std::thread::Builder::new().name("leases".to_owned()).spawn(move || writer.run(queue))?;
-
-        let mut entries = running(&content);
-        if let Ok(file) = folder.join(FILE).metadata() {
-            // No lease has begun after the last write, even if the clock was ahead then.
-            entries.iter_mut().for_each(|entry| entry.began_at = entry.began_at.min(file.mtime()));
-        }
-        Ok((Journal(sender), entries))
+        Ok((Journal(sender), running(&content)))
     }
 
     /// Returns once the lease is on disk.
@@ -97,16 +94,32 @@ impl Journal {
 }
 
 fn read(folder: &Path) -> io::Result<Vec<u8>> {
-    match fs::read(folder.join(FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        content => content,
+    let file = match File::open(folder.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        file => file?,
+    };
+    read_pages(file.metadata()?.len() as usize, |page, offset| file.read_exact_at(page, offset))
+}
+
+/// Returns zeros for the pages that the disk cannot read, so that new lines are written after them.
+fn read_pages(size: usize, read_at: impl Fn(&mut [u8], u64) -> io::Result<()>) -> io::Result<Vec<u8>> {
+    let mut content = vec![0; size];
+    for (number, page) in content.chunks_mut(PAGE_BYTES).enumerate() {
+        match read_at(page, (number * PAGE_BYTES) as u64) {
+            Err(error) if is_unreadable(&error) => {
+                tracing::warn!(%error, "cannot read some leases; their uploads are protected only if they are pinned");
+                page.fill(0);
+            }
+            outcome => outcome?,
+        }
     }
+    Ok(content)
 }
 
 /// The leases that have begun but not ended.
 fn running(content: &[u8]) -> Vec<Entry> {
     let mut entries = BTreeMap::new();
-    for line in content.split(|byte| *byte == b'\n').filter_map(Line::decode) {
+    for line in content.split(|byte| matches!(byte, b'\n' | 0)).filter_map(Line::decode) {
         match line {
             Line::Begin(entry) => drop(entries.insert(entry.id, entry)),
             Line::End(ids) => ids.iter().for_each(|id| drop(entries.remove(id))),
@@ -163,7 +176,8 @@ impl Writer {
 
     fn open_file(&self) -> io::Result<(File, u64)> {
         fs::create_dir_all(&self.folder)?;
-        let file = File::options().write(true).create(true).truncate(false).open(self.folder.join(FILE))?;
+        let file =
+            File::options().write(true).create(true).truncate(false).mode(PRIVATE).open(self.folder.join(FILE))?;
         self.folder.ancestors().take(2).try_for_each(sync_folder)?;
         let size = file.metadata()?.len();
         Ok((file, size))
@@ -173,7 +187,7 @@ impl Writer {
         let text: String = running(&read(&self.folder)?).into_iter().map(|entry| Line::Begin(entry).encode()).collect();
         self.file = None;
         let path = self.folder.join(FILE);
-        let written = write_atomically(&path, text.as_bytes(), 0o600);
+        let written = write_atomically(&path, text.as_bytes(), PRIVATE);
         // After a failure, either of the two files may be there.
         self.used_bytes = path.metadata().map_or(self.used_bytes, |file| file.len());
         written
@@ -198,6 +212,21 @@ mod tests {
         }
         assert_eq!(Journal::open(folder.path()).unwrap().1, [0, 100, 200].map(entry));
         assert!(read(folder.path()).unwrap().len() < 2 * MIN_REWRITE_BYTES as usize);
+    }
+
+    #[test]
+    fn an_unreadable_page_costs_only_its_lines() {
+        const EIO: i32 = 5;
+
+        let written = [1, 2, 3].map(|id| Line::Begin(entry(id)).encode()).concat().into_bytes();
+        let content = read_pages(written.len(), |page, offset| {
+            if offset as usize == 3 * PAGE_BYTES {
+                return Err(io::Error::from_raw_os_error(EIO));
+            }
+            page.copy_from_slice(&written[offset as usize..][..page.len()]);
+            Ok(())
+        });
+        assert_eq!(running(&content.unwrap()), [1, 3].map(entry));
     }
 
     #[tokio::test]

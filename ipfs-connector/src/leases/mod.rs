@@ -255,6 +255,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_write_with_a_wrong_clock_does_not_age_the_other_leases() {
+        let folder = tempfile::tempdir().unwrap();
+        Leases::open(folder.path()).unwrap().add(1, Vec::new(), None).await.unwrap();
+        let journal = fs::File::open(folder.path().join(FOLDER).join("journal")).unwrap();
+        journal.set_modified(std::time::UNIX_EPOCH).unwrap();
+
+        assert!(Leases::open(folder.path()).unwrap().select(|_| true)[0].age() < ipfs_node::DEFAULT_PROTECTION);
+    }
+
+    #[tokio::test]
     async fn a_file_of_0_4_0_is_a_lease_until_it_ends() {
         let folder = tempfile::tempdir().unwrap();
         let root = "bafkqaaa".parse::<Cid>().unwrap().to_bytes();

@@ -23,5 +23,5 @@ pub mod store;
 
 pub use clock::now;
 pub use error::{Result, StoreError};
-pub use files::MAX_SMALL_BYTES;
+pub use files::{MAX_SMALL_BYTES, is_unreadable};
 pub use pin_state::PinState;
