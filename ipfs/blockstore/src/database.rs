@@ -108,6 +108,9 @@ impl Database {
                 self.keep_reserve();
                 Ok(self)
             }
+            Err(SchemaError::Sqlite(error)) if code(&error) == Some(libsqlite3_sys::SQLITE_FULL) => {
+                Err(self.failure("create or convert the index, which needs 1 MB of free space", &error))
+            }
             Err(SchemaError::Sqlite(error)) => Err(self.failure("open the index", &error)),
             Err(error @ (SchemaError::Newer { .. } | SchemaError::Unknown(_))) => Err(StoreError::Refused(format!(
                 "embedded node: ipfs/{FILE} {error}; install that version again, or replace the folder ipfs/ with a copy \
@@ -202,6 +205,8 @@ pub fn is_damage(error: &sqlx::Error) -> bool {
     matches!(error, sqlx::Error::Decode(_) | sqlx::Error::ColumnDecode { .. } | sqlx::Error::RowNotFound)
         || matches!(code(error), Some(libsqlite3_sys::SQLITE_CORRUPT | libsqlite3_sys::SQLITE_NOTADB))
         || matches!(extended_code(error), Some(UNREADABLE | libsqlite3_sys::SQLITE_CONSTRAINT_NOTNULL))
+        // A new row gets the ID after the last one, which is in use only if the rows are out of order.
+        || extended_code(error) == Some(libsqlite3_sys::SQLITE_CONSTRAINT_PRIMARYKEY)
 }
 
 /// [`is_damage`] for a file whose table definitions have not been checked. A wrong byte in its header or its schema can

@@ -89,3 +89,14 @@ async fn a_pin_is_finished_at_once_only_if_its_dag_is_whole() {
         assert_eq!((row.pinned.is_some(), row.pinning.is_some()), (is_finished, !is_finished));
     }
 }
+
+#[tokio::test]
+async fn a_new_id_that_is_in_use_shows_a_damaged_index() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    store.enqueue(vec![leaf(1, 8)], None).await.unwrap().on_disk().await.unwrap();
+
+    let rows = serde_json::json!([[1, Key::of(leaf(2, 8).cid()).for_lookup()]]).to_string();
+    let insert = sqlx::query(crate::lookup::insert_blocks!()).bind(rows);
+    assert!(crate::database::is_damage(&insert.execute(&store.shared.database.writer).await.unwrap_err()));
+}
