@@ -45,7 +45,11 @@ pub async fn accepted(table: &mut Table<'_>, folder: &Path, seconds: u64) -> Res
         for ((clients, ..), rates) in LOADS.iter().zip(&mut rates) {
             for _ in 0..ROUNDS {
                 let connections = (0..*clients).map(|_| Http::new(api)).collect();
-                rates.push(rest::pin_over(connections, Duration::from_secs(seconds), &counter).await.rate());
+                let outcome = rest::pin_over(connections, Duration::from_secs(seconds), &counter).await;
+                if outcome.failed > 0 {
+                    return Err(format!("{} pins at {api} have failed", outcome.failed).into());
+                }
+                rates.push(outcome.rate());
                 wait_until_idle(pids).await;
             }
         }
