@@ -122,10 +122,11 @@ impl PinArg {
         }
     }
 
-    pub async fn to_change(&self, client: &Client) -> Outcome<Cid> {
+    /// A CID has no owner.
+    pub async fn to_change(&self, client: &Client) -> Outcome<OwnPin> {
         match self {
-            PinArg::Cid(cid) => Ok(*cid),
-            PinArg::Name(name) => Ok(own_pin(client, &name.text).await?.ok_or_else(|| name.not_owned())?.cid),
+            PinArg::Cid(cid) => Ok(OwnPin { cid: *cid, owner: None }),
+            PinArg::Name(name) => own_pin(client, &name.text).await?.ok_or_else(|| name.not_owned()),
         }
     }
 }

@@ -19,7 +19,7 @@ pub struct Recover {
 pub async fn run(client: &Client, encoding: Encoding, arguments: Recover) -> Outcome {
     let local = arguments.local;
     if let Some(cid) = arguments.cid {
-        let request = RecoverRequest { cid: cid.to_change(client).await?.to_bytes(), local };
+        let request = RecoverRequest { cid: cid.to_change(client).await?.cid.to_bytes(), local };
         return output::print_status(encoding, &client.pins().recover(request).await?.into_inner());
     }
     let mut stream = client.pins().recover_all(RecoverAllRequest { local }).await?.into_inner();

@@ -63,6 +63,7 @@ async fn a_local_folder_is_not_mistaken_for_its_pin_or_for_an_emptied_one() {
 
     let publish = "ctl publish --keep 1 --preserve-mtime letters photos";
     keeper.ok(publish).await;
+    assert!(keeper.run(&format!("mkdir letters && ctl diff {cid} letters")).await.errors.contains("write ./letters"));
     keeper.fails(&format!("mv photos disk && mkdir -p photos/mount && {publish}"), "mount its disk").await;
     keeper.ok(&format!("{publish} --force")).await;
     keeper.ok(&format!("mkdir photos/more && {publish}")).await;
@@ -70,4 +71,23 @@ async fn a_local_folder_is_not_mistaken_for_its_pin_or_for_an_emptied_one() {
     let history: serde_json::Value = serde_json::from_str(&history).unwrap();
     let kept: Vec<_> = history["versions"].as_array().unwrap().iter().map(|version| &version["kept"]).collect();
     assert_eq!(kept, [true, false, true], "{history}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_advice_and_the_names_of_an_administrator_leave_other_requests_alone() {
+    let cluster = users::start(1).await;
+    let ann = Keeper::named(&cluster, "ann").await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    ann.write("f", "the same bytes");
+    bob.write("f", "the same bytes");
+    let cid = ann.ok("ctl add -Q --name loan --expire-in 2h f").await.out;
+    bob.ok("ctl add --replication-min=-1 --replication-max=-1 f").await;
+
+    let notes = ann.ok("ctl add -Q --expire-in 1h f").await.errors;
+    ann.ok(notes.lines().find_map(|line| line.split_once("run: ")).unwrap().1).await;
+    ann.ok(&format!("echo other | ctl add --name old - && ctl pin update old {cid} --replication 1")).await;
+
+    let pin: serde_json::Value = ann.ok(&format!("ctl --enc json pin ls {cid}")).await.out.parse().unwrap();
+    assert!(pin["expire_at"].as_str().unwrap().starts_with("0001") && pin["replication_factor_min"] == -1, "{pin}");
+    assert!(ann.ok("ctl pin rm --force --filter 'name=*'").await.errors.contains("1 pin with several owners"));
 }

@@ -121,6 +121,10 @@ fn check_not_local(name: &Path, found: &ContentPath, meaning: Meaning, other: &P
         );
         return Err(Failure::local("comparing", why));
     }
+    let is_beside_its_version = other.to_string_lossy().starts_with(&format!("{text}@"));
+    if name.exists() && !is_beside_its_version {
+        output::note(format_args!("{text} means the content in the cluster; for the local path, write ./{text}"));
+    }
     Ok(())
 }
 

@@ -40,6 +40,10 @@ pub struct PinAdd {
     /// Remove the pin's existing metadata before applying --metadata
     #[arg(long)]
     pub clear_metadata: bool,
+    /// Change only the request of this user. Without this option, an administrator who gives a CID changes the pin for
+    /// all users
+    #[arg(long, value_name = "USER")]
+    pub owner: Option<String>,
     #[command(flatten)]
     pub result: PinResult,
 }
@@ -48,6 +52,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinAdd) -> Outc
     let request = api::PinRequest {
         max_depth: arguments.mode.as_deref().map(|mode| mode_from_name(mode).depth()),
         clear_metadata: arguments.clear_metadata,
+        owner: arguments.owner.clone(),
         ..change(client, arguments.replication, &arguments.options).await?
     };
     if let Some(path) = &arguments.from_file {
@@ -55,7 +60,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinAdd) -> Outc
     }
     let target = arguments.target.ok_or_else(|| Failure::local("pinning", "a CID or a path is required"))?;
     let preferred = request.user_allocations.clone();
-    let (content, owner) = super::own_target(client, &target).await?;
+    let (content, caller) = super::own_target(client, &target).await?;
+    let owner = arguments.owner.or(caller);
     let item = submit(client, content, api::PinRequest { owner, ..request.clone() }).await?;
     super::notes::expiry_of(&request, &item);
     if let Some(pin) = &item.pin

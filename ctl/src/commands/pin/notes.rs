@@ -57,9 +57,14 @@ fn changes(root: &Cid, earlier: &Request, now: &Request, file_name: Option<&str>
         return Vec::new();
     }
     let known_as = if label(earlier).is_empty() { String::new() } else { format!(" as {}", quoted(label(earlier))) };
+    // From an administrator, the CID alone would change the requests of all users.
+    let own_pin = match now.owner.as_str() {
+        "" => root.to_string(),
+        user => format!("{root} --owner={}", quoted(user)),
+    };
     let note = |change: String, undo: String| {
         format!(
-            "warning: you had pinned the same bytes{known_as}, and {change}; to change that, run: ctl pin add {root} {undo}"
+            "warning: you had pinned the same bytes{known_as}, and {change}; to change that, run: ctl pin add {own_pin} {undo}"
         )
     };
 

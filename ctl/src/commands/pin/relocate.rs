@@ -28,7 +28,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinMove) -> Out
     for peer in &arguments.to {
         peers.push(peer.id(client).await?.to_bytes());
     }
-    let cid = arguments.cid.to_change(client).await?.to_bytes();
+    let cid = arguments.cid.to_change(client).await?.cid.to_bytes();
     let pin = client.repin().r#move(types::MoveCall { cid, peers }).await?.into_inner();
     let item = api::PinnedItem { index: pin.revision, pin: Some(pin), ..api::PinnedItem::default() };
     let target = |pin: &Pin| Target::Pinned { minimum: i32::try_from(pin.allocations.len()).unwrap_or(i32::MAX) };

@@ -94,15 +94,18 @@ pub struct Selected {
     cids: CidFile,
     /// The owner for each CID. Empty unless the filter is for owners.
     owners: CidFile,
+    /// Number of pins that are selected as a whole, although they have several owners.
+    shared: u64,
 }
 
 impl Selected {
     pub async fn find(client: &Client, filter: &[Condition]) -> Outcome<Selected> {
         let mut selection = Selection::new(client, filter).await?;
-        let mut selected = Selected { cids: CidFile::new()?, owners: CidFile::new()? };
+        let mut selected = Selected { cids: CidFile::new()?, owners: CidFile::new()?, shared: 0 };
         while let Some(pins) = selection.next_chosen().await? {
             for Chosen { pin, owner } in pins {
                 selected.cids.add(&pin.cid)?;
+                selected.shared += u64::from(owner.is_none() && pin.owners.len() as u64 + pin.objects > 1);
                 owner.map_or(Ok(()), |owner| selected.owners.add(owner.as_bytes()))?;
             }
         }
@@ -146,6 +149,13 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
         return bulk.finish(Ok(()));
     }
     let selected = Selected::find(client, &arguments.filter).await?;
+    if selected.shared > 0 {
+        output::note(format_args!(
+            "warning: the filter selects {} with several owners; an administrator removes a pin for all of them, unless \
+             there is a --filter owner=<user>",
+            output::count(selected.shared, "pin")
+        ));
+    }
     let fate = if arguments.purge { " for good" } else { "" };
     let question = format!("{} will be removed{fate}. Continue? [y/n]:", output::count(selected.count(), "pin"));
     let answer = confirm(Confirm::of(arguments.force), &question, &mut std::io::stdin().lock());

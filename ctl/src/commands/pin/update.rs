@@ -42,16 +42,18 @@ pub struct PinUpdate {
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinUpdate) -> Outcome {
     let content = parse_target(&arguments.target)?;
     let expiry = arguments.expire_in.map(expire_at).transpose()?;
+    let existing = arguments.existing.to_change(client).await?;
     let request = api::PinRequest {
         name: Some(arguments.name).filter(|name| !name.is_empty()),
         expire_at_seconds: expiry.map(|time| if time.is_unset() { 0 } else { time.seconds }),
-        pin_update: arguments.existing.to_change(client).await?.to_bytes(),
+        pin_update: existing.cid.to_bytes(),
+        owner: existing.owner.clone(),
         ..api::PinRequest::default()
     };
     let mut item = submit(client, content, request.clone()).await?;
     super::notes::expiry_of(&request, &item);
     if let Some(copies) = arguments.replication {
-        item = set_copies(client, &item, copies).await?;
+        item = set_copies(client, &item, copies, existing.owner).await?;
     }
     let source = PinSource::Submitted { user_allocations: &[] };
     let target = |pin: &Pin| Target::Pinned { minimum: pin.options.replication_factor_min };
@@ -60,12 +62,18 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinUpdate) -> O
 
 /// Changes the number of copies of the new pin. This needs a second request, because an update always takes the number
 /// of the existing pin, as in IPFS Cluster.
-async fn set_copies(client: &Client, updated: &api::PinnedItem, copies: i32) -> Outcome<api::PinnedItem> {
+async fn set_copies(
+    client: &Client,
+    updated: &api::PinnedItem,
+    copies: i32,
+    owner: Option<String>,
+) -> Outcome<api::PinnedItem> {
     let pin = updated.pin.as_ref().ok_or_else(|| Failure::local("reading the answer", "the pin is missing"))?;
     let cid = cid_from_bytes(&pin.cid)?;
     let request = api::PinRequest {
         replication_factor_min: Some(copies),
         replication_factor_max: Some(copies),
+        owner,
         ..api::PinRequest::default()
     };
     submit(client, Content::Cid(cid), request).await.inspect_err(|_| {
