@@ -11,6 +11,9 @@ use crate::model::status::TrackerStatus;
 use crate::size::number_text;
 use crate::size::size_text;
 
+/// Part of the error for a block that is out of reach. It tells clients that the other blocks may be readable.
+pub const OUT_OF_REACH: &str = "not found, but some peers could not be asked";
+
 /// Formats a number with its noun, such as "1 copy" or "1,204 copies".
 pub fn count<N: Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
     let text = number_text(&number);

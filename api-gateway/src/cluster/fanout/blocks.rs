@@ -3,6 +3,7 @@
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use ipfs_unixfs::Verified;
+use pinfold_common::model::phrases::OUT_OF_REACH;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_transfer::{Purpose, Shortfall, Wanted};
 
@@ -33,5 +34,5 @@ fn missing(cid: &Cid, shortfall: &Shortfall) -> Error {
         return Error::not_found(format!("no peer has block {cid}"));
     }
     let failures = shortfall.failures.join("; ");
-    Error::unavailable(format!("block {cid}: not found, but some peers could not be asked: {failures}"))
+    Error::unavailable(format!("block {cid}: {OUT_OF_REACH}: {failures}"))
 }

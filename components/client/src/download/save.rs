@@ -14,6 +14,7 @@ use ipfs_unixfs::content::resolve;
 use ipfs_unixfs::content::{BlockSource, ReadError, list, load, read_file};
 use ipfs_unixfs::{Attributes, Child, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Shard, Verified, codec};
 use multihash_codetable::{Code, MultihashDigest as _};
+use pinfold_common::model::phrases::OUT_OF_REACH;
 use pinfold_common::{Cid, Code as ErrorCode, Error};
 use tokio::sync::Semaphore;
 
@@ -263,7 +264,9 @@ impl<S: BlockSource> Saver<'_, S> {
 
     /// Fails unless the failure is about the content of this entry, and such entries are skipped.
     fn skip(&self, path: &Path, failure: Failure, saved: &mut Saved) -> Outcome {
-        let is_about_content = |error: &Error| matches!(error.code, ErrorCode::NotFound | ErrorCode::Rejected);
+        let is_about_content = |error: &Error| {
+            matches!(error.code, ErrorCode::NotFound | ErrorCode::Rejected) || error.message.contains(OUT_OF_REACH)
+        };
         match failure {
             Failure::Api(error) if self.unreadable == Unreadable::Skip && is_about_content(&error) => {
                 self.progress.warn(&format!("cannot save {}: {error}", path.display()));
