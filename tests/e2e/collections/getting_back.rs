@@ -99,3 +99,30 @@ async fn a_collection_that_has_outgrown_its_peer_goes_to_another_one() {
     keeper.ok("ctl publish letters box").await;
     keeper.assert_reads_back("letters", "box").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_download_goes_on_after_a_block_that_an_absent_peer_might_have() {
+    let cluster = TestCluster::start(2).await;
+    let keeper = Keeper::new(&cluster).await;
+    keeper.write("box/0-lost", stored::file(&[1, 2]));
+    keeper.write("box/last", "intact");
+    let cid = keeper.ok(&format!("ctl add -rQ --wait --local {} box", stored::PIECE_ARGUMENTS.join(" "))).await.out;
+    cluster.peer(1).kill().await;
+
+    assert!(stored::damage(cluster.peer(0), 2, Damage::Delete));
+    keeper.fails(&format!("ctl get {cid} -o rest"), "rest/0-lost").await;
+    keeper.ok("cmp box/last rest/last").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_mends_damage_that_nobody_has_found_yet() {
+    let cluster = TestCluster::start(1).await;
+    let keeper = Keeper::new(&cluster).await;
+    keeper.write("box/f", stored::file(&[1, 2]));
+    let cid = keeper.ok(&format!("ctl add -rQ --wait {} box", stored::PIECE_ARGUMENTS.join(" "))).await.out;
+    keeper.ok("ctl backup push target").await;
+
+    assert!(stored::damage(cluster.peer(0), 2, Damage::Delete));
+    keeper.ok("ctl backup restore target").await;
+    keeper.assert_reads_back(&cid, "box").await;
+}

@@ -133,7 +133,7 @@ pub struct BackupRestore {
     #[arg(long)]
     pub name: Option<String>,
     /// Add the users of the backup that the cluster lacks, with their passwords but without their tokens: all of them, or
-    /// those named after an equals sign
+    /// those named after an equals sign. A cluster without users gets all of them, with their tokens
     #[arg(long, value_name = "USER,…", num_args = 0.., require_equals = true, value_delimiter = ',', conflicts_with = "to")]
     pub add_users: Option<Vec<String>>,
     /// Do not ask for confirmation. With --to, replace existing files whose content differs

@@ -11,6 +11,7 @@ use crate::client::{Client, Outcome};
 
 const ROOTS_PER_READ: usize = 256;
 const PARALLEL_LOOK_UPS: usize = 32;
+const PARALLEL_VERIFICATIONS: usize = 8;
 /// A peer that fails to send so many root blocks in a row is not asked for further ones.
 const MAX_MISSES: usize = 3;
 
@@ -53,9 +54,28 @@ fn is_in_pinset(info: &api::GlobalPinInfo) -> bool {
     info.peers.iter().any(|peer| !matches!(peer.status(), Unpinned | Unpinning | UnpinQueued | UnpinError))
 }
 
-/// Returns the pins whose root block comes from a peer with a complete copy. The status alone is not enough, because it
-/// stays for a while after a disk has gone.
-pub async fn served_by_holders(client: &Client, statuses: &HashMap<Vec<u8>, api::GlobalPinInfo>) -> HashSet<Vec<u8>> {
+/// Returns the pins of which a peer has just hashed a complete copy. The status alone is not enough, because it stays
+/// until somebody finds the damage.
+pub async fn readable(client: &Client, statuses: &HashMap<Vec<u8>, api::GlobalPinInfo>) -> HashSet<Vec<u8>> {
+    let check = async |cid: Vec<u8>| has_intact_copy(client, cid.clone()).await.then_some(cid);
+    let checks = stream::iter(served_by_holders(client, statuses).await).map(check);
+    checks.buffer_unordered(PARALLEL_VERIFICATIONS).filter_map(std::future::ready).collect().await
+}
+
+/// After an error, the pin is restored, which does no harm.
+async fn has_intact_copy(client: &Client, cid: Vec<u8>) -> bool {
+    let Ok(replies) = client.pins().verify(api::VerifyRequest { cid }).await else { return false };
+    let mut replies = replies.into_inner();
+    let mut is_intact = false;
+    while let Ok(Some(reply)) = replies.message().await {
+        is_intact |= reply.verification.is_some_and(|copy| copy.done && copy.missing == 0);
+    }
+    is_intact
+}
+
+/// Returns the pins whose root block comes from a peer with a complete copy. This quickly leaves out the pins of a disk
+/// that has gone, for each of which a verification would search the IPFS network.
+async fn served_by_holders(client: &Client, statuses: &HashMap<Vec<u8>, api::GlobalPinInfo>) -> HashSet<Vec<u8>> {
     let mut roots_by_holder: BTreeMap<&[u8], Vec<Vec<u8>>> = BTreeMap::new();
     for info in statuses.values() {
         for peer in info.peers.iter().filter(|peer| peer.status() == types::TrackerStatus::Pinned) {

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::batch::Batch;
 use super::names::SavedNames;
-use super::present::{served_by_holders, statuses};
+use super::present::{readable, statuses};
 use super::{Choice, UNKNOWN_GAPS, failed, gaps_text, objects};
 use super::{present, users};
 use crate::cli::Encoding;
@@ -180,14 +180,14 @@ impl Restore {
     /// Restores at most [`WINDOW_PINS`] pins. Content of an existing pin goes to its holders.
     async fn pins(&mut self, pins: Vec<Pin>) -> Outcome {
         let statuses = statuses(&self.client, pins.iter().map(|pin| pin.cid)).await?;
-        let served = if self.is_chosen { HashSet::new() } else { served_by_holders(&self.client, &statuses).await };
+        let intact = if self.is_chosen { HashSet::new() } else { readable(&self.client, &statuses).await };
         let existing = present::pins(&self.client, &statuses).await?;
         let mut groups: BTreeMap<Group, Vec<Pin>> = BTreeMap::new();
         for pin in pins {
             let present = existing.get(&pin.cid.to_bytes());
             // A direct pin has a complete copy with only the root block.
             let is_complete = present.is_some_and(|present| {
-                served.contains(&present.cid) && (is_direct(pin.max_depth) || !is_direct(present.max_depth))
+                intact.contains(&present.cid) && (is_direct(pin.max_depth) || !is_direct(present.max_depth))
             });
             let Some(pin) = self.prepare(pin, present, is_complete) else { continue };
 
