@@ -15,7 +15,7 @@ use pinfold_proto::connector::{NodeSettingsReply, NodeStatusReply};
 use pinfold_proto::consensus::{ReplicationReply, StatusReply};
 use pinfold_proto::monitor::{Alert, Verdict, VerdictsReply};
 use pinfold_proto::process::DescribeReply;
-use pinfold_proto::types::{Backup, RepinStatusReply};
+use pinfold_proto::types::{Backup, Name, RepinStatusReply};
 
 use crate::finding::Finding;
 
@@ -64,6 +64,8 @@ pub enum Certificate {
 pub struct Facts {
     pub own: OwnFacts,
     pub copies: Result<ReplicationReply>,
+    /// The published names, each without its earlier versions.
+    pub names: Result<Vec<Name>>,
     /// Present and past alerts, newest first.
     pub alerts: Result<Vec<Alert>>,
     /// What the peers have last reported about themselves.

@@ -19,11 +19,12 @@ use pinfold_common::{Error, PeerId, Result, files};
 use pinfold_proto::connector::node_client::NodeClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::connector::{HeldCall, NodeSettingsCall, NodeStatusCall};
+use pinfold_proto::consensus::names_client::NamesClient;
 use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::repin_client::RepinClient;
 use pinfold_proto::consensus::state_client::StateClient;
-use pinfold_proto::consensus::{ListBackupsCall, ReplicationCall, StatusCall};
+use pinfold_proto::consensus::{ListBackupsCall, ReadNamesCall, ReplicationCall, StatusCall};
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use pinfold_proto::monitor::troubles_client::TroublesClient;
 use pinfold_proto::monitor::verdict::State;
@@ -108,6 +109,7 @@ impl Doctor {
     /// Takes about two seconds if a peer does not respond.
     pub async fn facts(&self) -> Result<Facts> {
         let consensus = self.own_channel(ServiceKind::Consensus)?;
+        let mut of_names = NamesClient::new(consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let mut pins = PinsClient::new(consensus).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let mut monitor = self.monitor()?;
         let with_others = async {
@@ -115,9 +117,10 @@ impl Doctor {
             let (repairs, held_unpins) = tokio::join!(self.repairs(&own), self.held_unpins(&own));
             Ok::<_, Error>((own, repairs, held_unpins))
         };
-        let (with_others, copies) = tokio::join!(
+        let (with_others, copies, names) = tokio::join!(
             with_others,
             call("count copies", COUNT_DEADLINE, pins.replication(ReplicationCall { list: true })),
+            call("read the names", OWN_DEADLINE, of_names.read(ReadNamesCall::default())),
         );
         let (own, repairs, held_unpins) = with_others?;
         let (alerts, reports) =
@@ -131,6 +134,7 @@ impl Doctor {
             default_copies,
             own,
             copies,
+            names: names.map(|reply| reply.names),
             alerts: alerts.map(|reply| reply.alerts),
             troubles,
             repairs,

@@ -5,7 +5,7 @@ use pinfold_common::model::content_backups::{is_overdue, new_disk_command};
 use pinfold_common::model::phrases::count;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::ReplicationReply;
-use pinfold_proto::types::{ContentBackups, FailedBackup};
+use pinfold_proto::types::{ContentBackups, FailedBackup, Name};
 
 use crate::finding::{Finding, Severity, list};
 
@@ -122,4 +122,15 @@ fn backups(backups: &ContentBackups, now: Timestamp) -> Vec<Finding> {
         Finding { peer: peer_from_bytes(&failure.peer_id).ok(), ..finding }.with_command(start)
     };
     backups.failures.iter().map(finding).collect()
+}
+
+/// A restored or imported share publishes nothing until it has compared its pins with the last list.
+pub fn waiting_share(name: &Name) -> Option<Finding> {
+    let sharing = name.sharing.as_ref().filter(|sharing| sharing.is_taking_over && !sharing.problem.is_empty())?;
+    let label = &name.name;
+    let what = format!("The share {label} keeps its old list: {}.", sharing.problem.trim_end_matches('.'));
+    let command = format!("ctl name history {label}");
+    let action = format!("`{command}` says how to get the pins of that list back, or how to replace it.");
+    let finding = Finding::new(Severity::Risk, "share", what, "Its mirrors get no new pins.", action);
+    Some(finding.with_command(command).with_subject(label))
 }

@@ -155,6 +155,14 @@ fn judge_pins(facts: &Facts, verdict: &mut Verdict) {
             verdict.add_unknown(Source::Pins, unknown("pins", format!("The state of the pins is unknown: {error}.")));
         }
     }
+    match &facts.names {
+        Ok(names) => verdict.add(Source::Pins, names.iter().filter_map(content::waiting_share)),
+        // The same service has not answered about the pins either.
+        Err(_) if facts.copies.is_err() => {}
+        Err(error) => {
+            verdict.add_unknown(Source::Pins, unknown("names", format!("The state of the names is unknown: {error}.")));
+        }
+    }
     verdict.add(Source::Pins, repairs.and_then(repairs::halted));
 }
 

@@ -16,7 +16,8 @@ use pinfold_proto::monitor::{self, Alert, ConnectionTest, VerdictsReply};
 use pinfold_proto::process::DescribeReply;
 use pinfold_proto::types::repin_status_reply::Phase;
 use pinfold_proto::types::{
-    ContentBackups, Disk, FailedBackup, IpfsId, KeyValue, PeerRepin, RepinStatusReply, ServiceAddresses, Site,
+    ContentBackups, Disk, FailedBackup, IpfsId, KeyValue, Name, PeerRepin, RepinStatusReply, ServiceAddresses, Sharing,
+    Site,
 };
 
 use super::*;
@@ -77,6 +78,7 @@ fn well() -> Facts {
     Facts {
         own,
         copies: Ok(ReplicationReply { pins: 100, ..ReplicationReply::default() }),
+        names: Ok(Vec::new()),
         alerts: Ok(Vec::new()),
         troubles: Ok(ids.iter().map(|id| (*id, Vec::new())).collect()),
         repairs: Some(Ok(RepinStatusReply { phase: Phase::Idle.into(), ..RepinStatusReply::default() })),
@@ -439,4 +441,15 @@ fn a_cluster_stays_well_between_the_steps_of_an_upgrade() {
         facts.own.peerset.peers[1].wire_version = "1.3".to_owned();
     });
     assert!(found.what.ends_with("0.4.0 on oslo, 0.5.0 on berlin and quito.") && found.why.contains("do not report"));
+}
+
+#[test]
+fn a_restored_share_that_publishes_nothing_is_a_risk() {
+    let share = |is_taking_over| {
+        let sharing = Sharing { is_taking_over, problem: "no list has been found".to_owned(), ..Sharing::default() };
+        Ok(vec![Name { name: "letters".to_owned(), sharing: Some(sharing), ..Name::default() }])
+    };
+    assert_eq!(expect(&[("share", Risk)], |facts| facts.names = share(true)).subject, "letters");
+    assert!(judged(|facts| facts.names = share(false)).findings.is_empty());
+    expect(&[("unknown", Risk)], |facts| facts.names = Err(silence()));
 }
