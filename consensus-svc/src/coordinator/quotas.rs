@@ -110,7 +110,11 @@ pub fn outgoing_of(name: &Name, successor: &CidBytes) -> Vec<CidBytes> {
     // Earlier ones do not wait for their delay, if there is a quota.
     let released = name.released.last().map(|version| version.cid());
     let others = pending.chain(released).filter(|cid| *cid != successor && !kept.contains(cid));
-    others.chain(kept[staying..].iter().copied()).cloned().collect()
+    // An empty version does not take the place of the last one with files.
+    let with_files =
+        name.versions.iter().find(|version| version.kept && !version.is_empty).map(|version| version.cid());
+    let spared = with_files.filter(|_| version.is_some_and(|version| version.is_empty));
+    others.chain(kept[staying..].iter().copied().filter(|cid| Some(*cid) != spared)).cloned().collect()
 }
 
 /// What a user is no longer charged for when some requests end.
@@ -216,5 +220,22 @@ impl Ledger<'_> {
 
         self.added.change(subject, Sign::Add, combine(new, Sign::Subtract, old));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pinfold_proto::types::NameVersion;
+
+    use super::*;
+
+    #[test]
+    fn an_empty_version_is_charged_beside_the_last_one_with_files() {
+        let outgoing = |is_empty| {
+            let current = NameVersion { cid: vec![1], kept: true, ..NameVersion::default() };
+            let pending = Some(NameVersion { cid: vec![2], is_empty, ..NameVersion::default() });
+            outgoing_of(&Name { keep: 1, versions: vec![current], pending, ..Name::default() }, &vec![2].into()).len()
+        };
+        assert_eq!([outgoing(false), outgoing(true)], [1, 0]);
     }
 }

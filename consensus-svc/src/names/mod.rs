@@ -226,7 +226,7 @@ impl Registry {
         }
         if let Change::Publish(publish) = change {
             let keeps_more = publish.settings.as_ref().is_some_and(|settings| settings.keep > Some(after.keep));
-            if publish.preview || keeps_more {
+            if publish.preview || publish.is_empty || keeps_more {
                 charges::check_version(&self.cluster, &after, publish.cid()).await?;
             }
         }

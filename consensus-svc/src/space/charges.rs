@@ -43,7 +43,8 @@ pub(super) async fn freed(
 }
 
 /// Fails if the owner of a name cannot afford the version `cid`, which `name` has already. Its pin is admitted as the
-/// successor of an older version. That does not hold for a preview, or if the name is to keep more versions.
+/// successor of an older version. That does not hold for a preview or an empty version, or if the name is to keep more
+/// versions.
 pub async fn check_version(cluster: &Cluster, name: &Name, cid: &CidBytes) -> Result<()> {
     let facts = cluster.state.facts();
     let Some(quota) = limited(&facts.accounts, &name.owner).and_then(|user| user.quota_bytes) else { return Ok(()) };
