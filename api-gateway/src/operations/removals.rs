@@ -6,6 +6,7 @@ use pinfold_common::model::phrases::count;
 use pinfold_common::model::pin::{Pin, PinRequest};
 use pinfold_common::model::request::{Expiry, Kind, Needs, Owner, Request};
 use pinfold_common::model::requests::Requests;
+use pinfold_common::model::reservation::is_for_blocks;
 use pinfold_common::model::viewer::part_of_user;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::time::Timestamp;
@@ -17,6 +18,7 @@ use pinfold_proto::consensus::{Consistency, PinCall, PinReply, RemovalsCall, Rem
 use pinfold_proto::types::{Removal, RemovedContent};
 use pinfold_proto::{Permission, types};
 
+use super::add::recount_unpinned;
 use super::{Operations, audit, privacy};
 use crate::auth::User;
 use crate::cluster::{READ_DEADLINE, fanout};
@@ -208,6 +210,10 @@ impl Operations {
     /// Unpins a CID, and has its content deleted at once, unless other users need it or can restore it. Also works for a
     /// request that is removed already. Without an owner, an administrator purges the CID for all users.
     pub async fn purge(&self, user: &User, cid: &Cid, owner: Option<&str>, request_key: Vec<u8>) -> Result<ChangedPin> {
+        // The content may have been uploaded without a pin. That lease ends only while the pin exists.
+        if self.unfinished_uploads(user).await.is_ok_and(|uploads| uploads.iter().any(is_for_blocks)) {
+            recount_unpinned(self.cluster.as_ref()).await;
+        }
         let purged = self.purge_requests(user, cid, owner, request_key).await?;
         let owners: Vec<String> = match owner {
             Some(owner) => vec![owner.to_owned()],

@@ -65,7 +65,8 @@ impl Context<'_> {
             return Ok(());
         }
         let why = format!("quota exceeded: {user} has too many unfinished uploads; see `ctl uploads ls`");
-        Err(Error::new(Code::OverQuota, why))
+        // Without a quota, the upload goes on without a reservation.
+        Err(Error::new(if self.quota_bytes.is_some() { Code::OverQuota } else { Code::Exhausted }, why))
     }
 }
 

@@ -220,3 +220,27 @@ async fn two_uploads_from_pipes_in_one_folder_have_a_reservation_each() {
     tokio::join!(slow, quick);
     bob.until_no_uploads().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_reaches_content_that_was_uploaded_without_a_pin() {
+    let (cluster, bob) = with_quota(1, "30MB").await;
+    bob.fill("box", 0..2);
+    bob.ok("cid=$(ctl add -rQ --no-pin box) && ctl pin add --wait $cid && ctl pin rm --purge $cid").await;
+    assert!(bob.uploads().await.is_empty());
+    until_collected(&cluster, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quota_stops_an_upload_that_has_begun_without_it() {
+    let cluster = users::start(1).await;
+    let bob = Keeper::named(&cluster, "bob").await;
+    bob.fill("box", 0..12);
+    bob.fill("more", 12..22);
+    let upload = "(cat box/*; until test -e go; do sleep 0.1; done; cat more/*) | ctl add --no-pin -";
+    let limit = async {
+        bob.upload_in("running").await;
+        as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "1MB"], "").await;
+        bob.write("go", "");
+    };
+    tokio::join!(bob.fails(upload, "quota exceeded"), limit);
+}

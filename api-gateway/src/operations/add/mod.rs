@@ -40,6 +40,7 @@ pub use ipfs_unixfs::LinkLimits;
 pub use memory::{Budget, MemoryLimits, Reservation};
 pub use offered::{Notice, Part};
 pub use params::{AddParams, Format, Placing, Reports, Shape, WithoutRoots};
+pub use reservation::recount_unpinned;
 pub use target::{Allocation, Pinned, Target};
 pub use tree::clean_name;
 

@@ -193,6 +193,12 @@ impl Drop for Reservation {
     }
 }
 
+/// Makes the peers end the leases of blocks that their users have pinned, without waiting for their regular check.
+pub async fn recount_unpinned(target: &dyn Target) {
+    let check = UnfinishedUploadCall { upload: Vec::new(), end: true };
+    join_all(target.members().into_iter().map(|peer| target.unfinished(peer, check.clone(), PEER_DEADLINE))).await;
+}
+
 impl Shared {
     async fn send(&self, step: Step) -> Result<ReserveReply> {
         let Progress { sent_bytes, is_known, .. } = *self.progress.lock();
@@ -214,9 +220,7 @@ impl Shared {
         let mut reply = self.send(step).await;
         if reply.as_ref().is_err_and(|error| error.code == Code::OverQuota && error.message.contains(WITHOUT_A_PIN)) {
             // The user may have pinned these blocks a moment ago.
-            let check = UnfinishedUploadCall { upload: Vec::new(), end: true };
-            let members = self.target.members();
-            join_all(members.into_iter().map(|peer| self.target.unfinished(peer, check.clone(), PEER_DEADLINE))).await;
+            recount_unpinned(self.target.as_ref()).await;
             reply = self.send(step).await;
         }
         let has_quota = self.terms.has_quota;
@@ -237,7 +241,9 @@ impl Shared {
             }
             Ok(_) => Error::unavailable("another run of the same upload has ended it; try again"),
             Err(error) if error.code == Code::Rejected => error,
-            Err(error) if has_quota && (step == Step::Grow || error.code == Code::OverQuota) => error,
+            // The quota may be newer than the upload.
+            Err(error) if error.code == Code::OverQuota => error,
+            Err(error) if has_quota && step == Step::Grow => error,
             Err(error) => {
                 tracing::debug!(%error, "cannot reserve space for an upload");
                 if step == Step::Grow {
