@@ -1,5 +1,6 @@
 //! Tests that embedded nodes find damage that nobody reads, and survive the loss of their index.
 
+use ipfs_unixfs::HashFunction;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
@@ -46,8 +47,9 @@ async fn a_scrub_finds_a_block_that_a_wrong_bit_in_the_index_hides_and_brings_it
     let path = format!("{cid}/file");
     let resolved = cluster.ctl_json(0, &["ls", &cid]).await;
     let hash = resolved["cid"].as_str().unwrap().parse::<cid::Cid>().unwrap().hash().to_bytes();
-    // The header of an entry in the index of hashes: its size, a blob of 34 bytes, and the ID in one byte.
-    let entry = [&[3, 80, 1][..], &hash].concat();
+    let short_key = HashFunction::of_name("blake3").unwrap().digest(&hash);
+    // The header of a row of the table `short_keys`: its size, the number 0, a blob of 6 bytes, and the ID in one byte.
+    let entry = [&[4, 8, 24, 1], &short_key.digest()[..6]].concat();
     with_stopped_connector(&cluster, 0, || assert!(stored::damage_database(cluster.peer(0), &entry) > 0)).await;
     cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
 
