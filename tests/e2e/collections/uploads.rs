@@ -36,6 +36,16 @@ async fn until_collected(cluster: &TestCluster, megabytes: u64) {
     .await;
 }
 
+/// Stores a document of Bob without a pin, and returns its CID.
+async fn put_link(cluster: &TestCluster, linked: &str) -> String {
+    let document = format!(r#"{{"link":{{"/":"{linked}"}}}}"#);
+    let put = Request::line("POST /api/v0/dag/put").header("Authorization", users::BOB);
+    let put = put.multipart(&[Part::file("document", document.as_bytes())]);
+    let reply = put.send(&cluster.port(0, "api.ipfsproxy")).await.unwrap();
+    assert_eq!(reply.status, 200, "{}", reply.text());
+    reply.json()["Cid"]["/"].as_str().unwrap().to_owned()
+}
+
 async fn with_quota(peers: u16, quota: &str) -> (TestCluster, Keeper) {
     let cluster = users::start(peers).await;
     as_ann(&cluster, 0, &["user", "set", "bob", "--quota", quota], "").await;
@@ -112,8 +122,9 @@ async fn blocks_without_a_pin_keep_nothing_else_and_count_until_they_are_pinned_
     let (cluster, bob) = with_quota(1, "30MB").await;
     bob.fill("box", 0..8);
     let old = bob.ok("ctl add -rQ --wait box").await.out;
-    bob.fill("box", 8..10);
-    bob.ok("ctl add -rQ --no-pin box").await;
+    bob.fill("loose", 8..10);
+    bob.ok("ctl add -rQ --no-pin loose").await;
+    put_link(&cluster, &old).await;
     bob.ok(&format!("ctl pin rm --wait {old}")).await;
     until_collected(&cluster, 3).await;
     assert!(stored::bytes_of_blocks(cluster.peer(0)) >= 2 * MB);
@@ -124,7 +135,7 @@ async fn blocks_without_a_pin_keep_nothing_else_and_count_until_they_are_pinned_
     let cid = bob.ok("ctl add -rQ --no-pin box").await.out;
     bob.upload_in("unpinned").await;
     bob.ok(&format!("ctl pin add --wait {cid}")).await;
-    bob.fill("other", 20..39);
+    bob.fill("other", 20..41);
     bob.ok("ctl add -rQ other").await;
     bob.until_no_uploads().await;
     bob.assert_reads_back(&cid, "box").await;
@@ -168,14 +179,7 @@ async fn with_kubo_blocks_without_a_pin_keep_nothing_else_either() {
     bob.fill("loose", 1..2);
     let linked = bob.ok("ctl add -Q --wait box/*").await.out;
     let loose = bob.ok("ctl add -Q --no-pin loose/*").await.out;
-    let document = format!(r#"{{"link":{{"/":"{linked}"}}}}"#);
-    let put = Request::line("POST /api/v0/dag/put").header("Authorization", users::BOB);
-    let put = put
-        .multipart(&[Part::file("document", document.as_bytes())])
-        .send(&cluster.port(0, "api.ipfsproxy"))
-        .await
-        .unwrap();
-    assert_eq!(put.status, 200, "{}", put.text());
+    let document = put_link(&cluster, &linked).await;
 
     bob.ok(&format!("ctl pin rm --wait {linked}")).await;
     eventually("the linked file is collected", || async {
@@ -185,9 +189,9 @@ async fn with_kubo_blocks_without_a_pin_keep_nothing_else_either() {
     .await;
 
     assert!(kubo::cat(&cluster, 0, &loose).await.is_ok());
-    let get = Request::line(&format!("POST /api/v0/dag/get?arg={}", put.json()["Cid"]["/"].as_str().unwrap()));
+    let get = Request::line(&format!("POST /api/v0/dag/get?arg={document}"));
     let stored = get.header("Authorization", users::BOB).send(&cluster.port(0, "api.ipfsproxy")).await.unwrap();
-    assert_eq!(stored.text().trim(), document);
+    assert_eq!(stored.json()["link"]["/"], linked);
 }
 
 #[tokio::test(flavor = "multi_thread")]

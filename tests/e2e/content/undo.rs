@@ -34,9 +34,9 @@ async fn an_undo_fails_if_the_content_has_been_collected() {
     assert!(cluster.rest(0).allocations().await.is_empty());
 
     cluster.ctl_prints(0, &["pin", "restore", "--force", "--no-status", &cid]).await;
-    let summary = summary_when(&cluster, "a lost pin", |summary| summary.lost == 1).await;
-    assert_eq!(summary.unavailable, 0);
-    reports(&cluster.peer(0).folder, "lost", &cid).await;
+    let summary = summary_when(&cluster, "an unavailable pin", |summary| summary.unavailable == 1).await;
+    assert_eq!(summary.lost, 0);
+    reports(&cluster.peer(0).folder, "unavailable", &cid).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
