@@ -21,7 +21,6 @@ use crate::failure::{Failure, Outcome};
 const SILENCE: Duration = Duration::from_secs(15);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 
-#[expect(clippy::large_enum_variant, reason = "there is one for each upload")]
 pub enum Uploaded {
     Pinned(api::Done),
     Published(types::Name),
