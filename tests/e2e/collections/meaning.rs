@@ -85,9 +85,10 @@ async fn the_advice_and_the_names_of_an_administrator_leave_other_requests_alone
 
     let notes = ann.ok("ctl add -Q --expire-in 1h f").await.errors;
     ann.ok(notes.lines().find_map(|line| line.split_once("run: ")).unwrap().1).await;
-    ann.ok(&format!("echo other | ctl add --name old - && ctl pin update old {cid} --replication 1")).await;
+    let pin = async || ann.ok(&format!("ctl --enc json pin ls {cid}")).await.out.parse::<serde_json::Value>().unwrap();
+    assert_eq!(pin().await["expire_at"], "0001-01-01T00:00:00Z");
 
-    let pin: serde_json::Value = ann.ok(&format!("ctl --enc json pin ls {cid}")).await.out.parse().unwrap();
-    assert!(pin["expire_at"].as_str().unwrap().starts_with("0001") && pin["replication_factor_min"] == -1, "{pin}");
+    ann.ok(&format!("echo other | ctl add --name old - && ctl pin update old {cid} --replication 1")).await;
+    assert_eq!(pin().await["replication_factor_min"], -1);
     assert!(ann.ok("ctl pin rm --force --filter 'name=*'").await.errors.contains("1 pin with several owners"));
 }
