@@ -43,12 +43,23 @@ where
     S: Stream<Item = AppendEntriesRequest> + Send + Unpin + 'static,
 {
     // Creating the client does not contact the other node.
-    let mut client = client.map_err(unreachable)?;
+    let client = client.map_err(unreachable)?;
     // Wait for the first request before opening the stream. After a failure, openraft pauses by delaying this request.
     // If the stream opened earlier, an unreachable node would be called again and again without a pause.
     let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty())) };
+    open(context, target, client, first, merge_commits(input)).await
+}
+
+/// Opens a stream that sends each request at once. All requests must have the same vote.
+pub async fn open(
+    context: &Arc<Context>,
+    target: u64,
+    mut client: RaftClient<Channel>,
+    first: AppendEntriesRequest,
+    further: impl Stream<Item = AppendEntriesRequest> + Send + 'static,
+) -> Result<BoxStream<'static, Result<AppendResult, RpcError>>, RpcError> {
     let vote = first.vote;
-    let input = stream::once(std::future::ready(first)).chain(merge_commits(input));
+    let input = stream::once(std::future::ready(first)).chain(further);
     let in_flight = InFlight::default();
     let sent = in_flight.clone();
     let wire_target = context.wire_target(target);
