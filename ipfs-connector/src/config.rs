@@ -182,6 +182,7 @@ fn backend(file: &File) -> Result<Backend> {
             Ok(Backend::Embedded(EmbeddedConfig {
                 network: network::config::from_file(file, &folder)?,
                 storage_max_bytes: (storage_max_bytes > 0).then_some(storage_max_bytes),
+                cache_bytes: file.uint("ipfs.embedded.cache_bytes")?,
                 gateways: file.strings("ipfs.embedded.gateways")?,
                 retention: file
                     .bool("ipfs.embedded.collect_automatically")?

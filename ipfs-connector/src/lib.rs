@@ -483,6 +483,7 @@ async fn gauges(tracker: tracker::Tracker, shutdown: Shutdown) {
         metrics::gauge!("pinfold_pins_waiting_aside").set(tracker.queue.running().without_slot() as f64);
         if let Some(node) = tracker.node.embedded() {
             metrics::gauge!("pinfold_blocks_garbage_bytes").set(node.garbage_bytes() as f64);
+            metrics::gauge!("pinfold_blocks_cached_bytes").set(node.cached_bytes() as f64);
             metrics::gauge!("pinfold_scrub_delay_seconds").set(node.scrub_delay().as_secs_f64());
         }
         if shutdown.race(tokio::time::sleep(GAUGE_INTERVAL)).await.is_none() {

@@ -15,7 +15,7 @@ use ipfs_gateway::{AnyBlockSource, Denylist, Gateway, Neighbour, Own, PROBE, Sea
 use ipfs_network::Network;
 use ipfs_network::names::Records;
 
-use ipfs_node::{EmbeddedNode, Reach, Reader};
+use ipfs_node::{Caching, EmbeddedNode, Reach, Reader};
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes, peer_id_base36};
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::model::names::{NamesView, current, is_site_with, preview_label};
@@ -158,7 +158,11 @@ impl ipfs_gateway::Node for ClusterNode {
             Search::OwnDisk => Reach::Disk,
             Search::AllSources => self.reach,
         };
-        AnyBlockSource::new(self.node.blocks(root, reach, memory))
+        let caching = match self.reach {
+            Reach::Everywhere { .. } => Caching::ReadAndFill,
+            Reach::Disk | Reach::Cluster => Caching::Off,
+        };
+        AnyBlockSource::new(self.node.blocks(root, reach, memory).with_caching(caching))
     }
 
     async fn has_block(&self, cid: &Cid) -> Result<bool> {

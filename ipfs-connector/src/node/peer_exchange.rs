@@ -42,6 +42,10 @@ impl BlockExchange for PeerExchange {
         self.fetch_one(want, Purpose::Copy).await
     }
 
+    async fn fetch_for_member(&self, want: Want) -> Result<Option<Verified>> {
+        self.fetch_one(want, Purpose::Read).await
+    }
+
     async fn fetch_for_stranger(&self, want: Want) -> Result<Option<Verified>> {
         self.fetch_one(want, Purpose::PublicRead).await
     }

@@ -144,6 +144,8 @@ impl Purger {
                 return Ok(false);
             }
 
+            // The cache does not know which of its blocks belong to these pins.
+            self.node.clear_cache().await;
             let mut purges = Vec::new();
             for (bytes, purge) in cids.iter().zip(&purged) {
                 let cid = cid_from_bytes(bytes)?;

@@ -6,6 +6,7 @@
 //!
 //! `salvage/` reads a damaged database.
 
+mod cache;
 mod clock;
 mod database;
 mod error;

@@ -21,6 +21,8 @@ pub struct EmbeddedConfig {
     pub folder: PathBuf,
     /// Maximum total size of all blocks. `None` follows the size of the disk.
     pub storage_max_bytes: Option<u64>,
+    /// Maximum size of the cache of what readers have fetched from outside of the cluster.
+    pub cache_bytes: u64,
     /// Delegated routers, which name providers for content that no peer has. `None` prevents such look-ups.
     pub routers: Option<Routers>,
     /// `None` turns libp2p off.
@@ -50,6 +52,7 @@ impl EmbeddedConfig {
         EmbeddedConfig {
             folder: folder.into(),
             storage_max_bytes: None,
+            cache_bytes: 0,
             routers: None,
             network: None,
             gateways: Vec::new(),

@@ -37,7 +37,7 @@ type Events = mpsc::Sender<Result<GcEvent>>;
 /// What a collection removes.
 #[derive(Clone, Debug)]
 pub enum Goal {
-    /// All garbage.
+    /// All garbage, and the cache.
     Everything,
     /// Garbage that is older than the configured retention, and the oldest of the rest if space is short.
     Due,
@@ -84,6 +84,9 @@ pub async fn collect(inner: &Inner, keeps: Keeps, goal: Goal, events: Events) ->
 
 async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &mut Run) -> Result<()> {
     let store = &inner.store;
+    if matches!(goal, Goal::Everything) {
+        store.clear_cache().await;
+    }
     wait_for_conversion(inner).await?;
     remove_abandoned_pins(inner).await?;
     store.tidy_uploads().await?;

@@ -3,6 +3,7 @@
 //!
 //! `dag/` walks and hashes the blocks of both kinds of node, and `fill.rs` fetches those that are missing.
 
+mod cached;
 mod config;
 pub mod dag;
 mod error;
@@ -62,7 +63,7 @@ pub use error::{NodeError, Result};
 pub use gc::Goal;
 pub use ipfs_blockstore::PinState;
 pub use ipfs_blockstore::store::{Finished, Holding, Neighbours, Reader, Remainder, Rescued, ReservedUpload};
-pub use reader::{NodeBlocks, Reach};
+pub use reader::{Caching, NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;
 pub use types::{
@@ -99,7 +100,7 @@ struct Inner {
     /// Sources outside of the cluster: first the providers that routers name, then the configured gateways. Bitswap
     /// races against them.
     outside: Sources,
-    /// All sources: first the other peers, then those in `outside`.
+    /// All sources of pins: the cache, the other peers, and then those in `outside`.
     sources: Sources,
     /// Held while a collection runs that somebody has asked for.
     collecting: tokio::sync::Mutex<()>,
@@ -134,6 +135,7 @@ impl EmbeddedNode {
         let store = Store::open(Options {
             folder: config.folder.clone(),
             storage_max_bytes: config.storage_max_bytes,
+            cache_bytes: config.cache_bytes,
             temp_pin_time: config.protection,
             shutdown: config.shutdown.clone(),
         })
@@ -157,7 +159,8 @@ impl EmbeddedNode {
         if let Some(network) = &network {
             outside = vec![Arc::new(Race::new(outside, network.exchange()))];
         }
-        let all = exchanges.iter().chain(&outside).cloned().collect();
+        let cache = (config.cache_bytes > 0).then(|| Arc::new(cached::Cached(store.clone())) as Arc<dyn BlockExchange>);
+        let all = cache.iter().chain(&exchanges).chain(&outside).cloned().collect();
 
         let inner = Arc::new(Inner {
             config,
@@ -542,6 +545,15 @@ impl EmbeddedNode {
     /// Says that a pin has been removed from the cluster, whoever has its copies.
     pub fn forget_fetched_blocks(&self) {
         self.0.fetched.clear();
+    }
+
+    pub fn cached_bytes(&self) -> u64 {
+        self.0.store.cached_bytes()
+    }
+
+    /// Deletes all that readers have fetched from outside of the cluster.
+    pub async fn clear_cache(&self) {
+        self.0.store.clear_cache().await;
     }
 
     pub async fn pin_state(&self, cid: &Cid) -> Result<PinState> {

@@ -21,7 +21,7 @@ use crate::{NodeError, Result};
 const BLOCK_DEADLINE: Duration = Duration::from_secs(30);
 /// Number of blocks of one request that are fetched in parallel, if they come from peers or may come from outside.
 const PARALLEL_PEER_FETCHES: usize = 64;
-const PARALLEL_FETCHES: usize = 8;
+const PARALLEL_FETCHES: usize = 32;
 
 /// Where a reader may look for blocks that are not on this node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,21 @@ pub enum Reach {
     Everywhere { max_outside_bytes: u64 },
 }
 
-/// The blocks of one DAG, as a [`BlockSource`]. Fetched blocks are not stored.
+/// What a reader does with the cache of blocks from outside of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caching {
+    Off,
+    Read,
+    ReadAndFill,
+}
+
+/// A block that was not on the disk.
+enum Fetched {
+    FromPeer(Verified),
+    FromOutside(Verified),
+}
+
+/// The blocks of one DAG, as a [`BlockSource`]. Fetched blocks go at most to the cache.
 #[derive(Clone)]
 pub struct NodeBlocks {
     inner: Arc<Inner>,
@@ -43,6 +57,7 @@ pub struct NodeBlocks {
     root: Cid,
     reach: Reach,
     reader: Reader,
+    caching: Caching,
     memory: ReaderMemory,
     /// Number of bytes that came from outside of the cluster.
     outside_bytes: Arc<AtomicU64>,
@@ -50,7 +65,16 @@ pub struct NodeBlocks {
 
 impl NodeBlocks {
     pub(super) fn new(inner: Arc<Inner>, root: Cid, reach: Reach, reader: Reader, memory: ReaderMemory) -> NodeBlocks {
-        NodeBlocks { inner, root, reach, reader, memory, outside_bytes: Arc::default() }
+        NodeBlocks { inner, root, reach, reader, caching: Caching::Off, memory, outside_bytes: Arc::default() }
+    }
+
+    pub fn with_caching(self, caching: Caching) -> NodeBlocks {
+        NodeBlocks { caching, ..self }
+    }
+
+    /// Also reads the blocks of removed pins and unfinished uploads.
+    pub fn for_member(self) -> NodeBlocks {
+        NodeBlocks { reader: Reader::Member, ..self }
     }
 
     /// Counts a block towards the memory limit of the reader.
@@ -76,12 +100,12 @@ impl NodeBlocks {
         Ok(block)
     }
 
-    async fn fetch(&self, cid: Cid) -> Result<Verified> {
+    async fn fetch(&self, cid: Cid) -> Result<Fetched> {
         let want = Want { cid, root: self.root };
         if self.reach == Reach::Disk {
             return Err(NodeError::NoProviders(format!("block {cid}: not on this node's disk")));
         }
-        let from_peers = self.fetch_from_peers(want).await;
+        let from_peers = self.fetch_from_peers(want).await.map(Fetched::FromPeer);
         let (Err(of_peers), Reach::Everywhere { max_outside_bytes }) = (&from_peers, self.reach) else {
             return from_peers;
         };
@@ -99,18 +123,53 @@ impl NodeBlocks {
             other => other?,
         };
         self.outside_bytes.fetch_add(block.data().len() as u64, Ordering::Relaxed);
-        Ok(block)
+        Ok(Fetched::FromOutside(block))
+    }
+
+    /// Returns the blocks up to the first one that cannot be fetched.
+    async fn fetch_run(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
+        let is_inside = self.reach == Reach::Cluster;
+        let parallel = if is_inside { PARALLEL_PEER_FETCHES } else { PARALLEL_FETCHES };
+        let mut fetches = stream::iter(cids).map(|cid| self.fetch(cid)).buffered(parallel);
+        let mut blocks = Vec::new();
+        let mut foreign = Vec::new();
+        while let Some(fetched) = fetches.next().await {
+            match fetched {
+                Ok(Fetched::FromPeer(block)) => blocks.push(self.hold(block)),
+                Ok(Fetched::FromOutside(block)) => {
+                    foreign.push(block.clone());
+                    blocks.push(self.hold(block));
+                }
+                Err(error) if blocks.is_empty() => return Err(error),
+                Err(_) => break,
+            }
+        }
+        if self.caching == Caching::ReadAndFill {
+            self.inner.store.add_to_cache(foreign).await;
+        }
+        Ok(blocks)
     }
 }
 
 impl BlockSource for NodeBlocks {
-    async fn blocks(&self, cids: Vec<Cid>) -> pinfold_base::Result<Vec<Verified>> {
+    async fn blocks(&self, mut cids: Vec<Cid>) -> pinfold_base::Result<Vec<Verified>> {
         let recent = self.inner.recent.get_run(&cids);
         if !recent.is_empty() {
             return Ok(recent.into_iter().map(|block| self.hold(block)).collect());
         }
 
+        let uses_cache = self.caching != Caching::Off;
+        let cached = if uses_cache { self.inner.store.cached_run(&cids).await } else { Vec::new() };
+        if !cached.is_empty() {
+            return Ok(cached.into_iter().map(|block| self.hold(block)).collect());
+        }
+
         let run = self.inner.read_run(&cids, self.reader).await?;
+        // No other source may have the blocks that are here, and a search for them would take long.
+        let is_here = |at: &usize| {
+            run.get(*at).is_some_and(Option::is_some) || uses_cache && self.inner.store.is_cached(&cids[*at])
+        };
+        let absent = (1..cids.len()).find(is_here).unwrap_or(cids.len());
         let found: Vec<Verified> = run.into_iter().map_while(|block| block).collect();
         if !found.is_empty() {
             if self.reader == Reader::Stranger {
@@ -119,18 +178,10 @@ impl BlockSource for NodeBlocks {
             return Ok(found.into_iter().map(|block| self.hold(block)).collect());
         }
 
-        let is_inside = self.reach == Reach::Cluster;
-        let parallel = if is_inside { PARALLEL_PEER_FETCHES } else { PARALLEL_FETCHES };
-        let mut fetches = stream::iter(cids).map(|cid| self.fetch(cid)).buffered(parallel);
-        let mut blocks = Vec::new();
-        while let Some(block) = fetches.next().await {
-            match block {
-                Ok(block) => blocks.push(self.hold(block)),
-                Err(error) if blocks.is_empty() => return Err(error.into()),
-                Err(_) => break,
-            }
+        if self.reach != Reach::Cluster {
+            cids.truncate(absent);
         }
-        Ok(blocks)
+        Ok(self.fetch_run(cids).await?)
     }
 
     fn memory(&self) -> ReaderMemory {
@@ -158,7 +209,8 @@ pub async fn resolve_path(inner: &Arc<Inner>, path: &str) -> Result<Cid> {
     let segments: Vec<String> = segments.map(str::to_owned).collect();
 
     let reach = Reach::Everywhere { max_outside_bytes: u64::MAX };
-    let blocks = NodeBlocks::new(inner.clone(), root, reach, Reader::Member, ReaderMemory::default());
+    let blocks = NodeBlocks::new(inner.clone(), root, reach, Reader::Member, ReaderMemory::default())
+        .with_caching(Caching::Read);
     let resolved = match resolve(&blocks, root, &segments).await {
         Ok(resolved) => resolved,
         Err(error @ ReadError::NoSuchLink { .. }) => return Err(NodeError::NotFound(error.to_string())),

@@ -32,16 +32,17 @@ enum IfBusy {
 #[derive(Clone)]
 pub struct Sources {
     exchanges: Vec<Arc<dyn BlockExchange>>,
-    reader: Reader,
+    /// `None` if the blocks are for a pin.
+    reader: Option<Reader>,
 }
 
 impl Sources {
     pub fn new(exchanges: Vec<Arc<dyn BlockExchange>>) -> Sources {
-        Sources { exchanges, reader: Reader::Member }
+        Sources { exchanges, reader: None }
     }
 
     pub fn for_reader(&self, reader: Reader) -> Sources {
-        Sources { reader, ..self.clone() }
+        Sources { reader: Some(reader), ..self.clone() }
     }
 
     /// Streams those of the blocks that the sources can send together. Each gets what the earlier ones have left out.
@@ -117,8 +118,9 @@ impl Sources {
         let mut is_busy = false;
         for exchange in &self.exchanges {
             let fetching = match self.reader {
-                Reader::Member => exchange.fetch(want),
-                Reader::Stranger => exchange.fetch_for_stranger(want),
+                None => exchange.fetch(want),
+                Some(Reader::Member) => exchange.fetch_for_member(want),
+                Some(Reader::Stranger) => exchange.fetch_for_stranger(want),
             };
             match fetching.await {
                 Ok(Some(block)) => return Answer::Found(block),

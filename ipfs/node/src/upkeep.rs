@@ -43,7 +43,7 @@ pub async fn convert(store: Store, worker: Worker) {
     }
 }
 
-/// Ends temporary pins, and lets garbage grow old.
+/// Ends temporary pins, and lets garbage and the cache grow old.
 pub async fn keep_time(store: Store) {
     let mut saved = Instant::now();
     loop {
@@ -59,6 +59,7 @@ pub async fn keep_time(store: Store) {
                 tracing::debug!(%error, "cannot save the running time; retrying");
             }
         }
+        store.tidy_cache().await;
         doze(TEMP_PIN_INTERVAL).await;
     }
 }

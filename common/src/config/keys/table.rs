@@ -409,6 +409,9 @@ pub const KEYS: &[Key] = keys! {
     "ipfs.embedded.folder", Text, "\"ipfs\"", Hidden;
     /// Maximum size of all blocks. If 0, the node may use 90 % of the disk space that other files leave.
     "ipfs.embedded.storage_max_bytes", Size, "0", Hidden;
+    /// Maximum size of the cache of content that readers have fetched from the IPFS network. It gets only space that
+    /// nothing else needs. 0 turns it off; `--as-kubo` chooses 10 GB.
+    "ipfs.embedded.cache_bytes", Size, "0", Hidden;
     /// Delete the content of removed pins after `retention`, or earlier when space is short. Until then, the IPFS gateway
     /// does not serve it. `ctl init` and `ctl up` turn this on. Otherwise, only `ctl ipfs gc` frees space.
     "ipfs.embedded.collect_automatically", Bool, "false", Shown;

@@ -1,6 +1,7 @@
 //! The block store. Each module below adds the methods of one job to [`Store`].
 
 mod adoption;
+mod caching;
 mod checksums;
 mod collection;
 mod consistency;
@@ -50,6 +51,7 @@ pub use self::space::Usage;
 pub use self::temp_pins::TempPin;
 pub use self::temp_pins::{Finished, Holding};
 pub use self::uploads::ReservedUpload;
+use crate::cache::Cache;
 use crate::database::{self, Database};
 use crate::files::{BLOCKS, BlockFiles, present};
 use crate::key::Key;
@@ -69,6 +71,8 @@ pub struct Options {
     pub folder: PathBuf,
     /// Maximum total size of all blocks. `None` follows the size of the disk.
     pub storage_max_bytes: Option<u64>,
+    /// Maximum size of the cache. It gets only space that the blocks do not need.
+    pub cache_bytes: u64,
     /// Time for which a finished upload holds its blocks, unless it is pinned before.
     pub temp_pin_time: Duration,
     /// Triggered if a task of the store panics, or if the index is damaged.
@@ -92,6 +96,7 @@ struct Shared {
     /// The damaged databases that `database` has replaced.
     old_databases: Mutex<Vec<rebuild::OldDatabase>>,
     files: BlockFiles,
+    cache: Cache,
     clock: RunningClock,
     merging: Merging,
     totals: Mutex<space::Totals>,
@@ -207,6 +212,7 @@ impl Shared {
         let clock = database.run("read the index", loading).await?;
         let old_databases = rebuild::find_old_databases(&options.folder).map_err(cannot_open)?;
         let shared = Arc::new(Shared {
+            cache: Cache::new(&options.folder),
             options,
             database,
             old_databases: Mutex::new(old_databases),

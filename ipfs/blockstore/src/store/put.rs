@@ -112,6 +112,7 @@ impl Store {
         let reservation = space.await.map_err(|_| closed())?;
         let is_new = origin.is_new();
         if is_new {
+            self.make_cache_yield().await;
             if self.shared.is_out_of_space() {
                 self.tidy_uploads().await?;
             }

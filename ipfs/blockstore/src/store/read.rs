@@ -16,7 +16,7 @@ use crate::lookup::{block_id, key_list};
 
 /// Limits on the blocks that are read together. The size is approximate.
 const RUN_BLOCKS: usize = 128;
-const RUN_BYTES: usize = 2 * 1024 * 1024;
+pub(super) const RUN_BYTES: usize = 2 * 1024 * 1024;
 
 /// Who gets the blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -55,11 +55,15 @@ pub struct Usage {
     pub garbage_bytes: u64,
     /// The garbage that goes by itself when its space is needed.
     pub reclaimable_bytes: u64,
-    /// `None` if the file system cannot be queried.
+    /// `None` if the file system cannot be queried. The cache counts as free space.
     pub disk: Option<Disk>,
 }
 
 impl Usage {
+    fn headroom(&self) -> u64 {
+        self.max_bytes.min(self.bytes.saturating_add(self.free_bytes())) / 100 * HEADROOM_PERCENT
+    }
+
     fn free_bytes(&self) -> u64 {
         self.max_bytes.saturating_sub(self.bytes).min(self.disk.map_or(u64::MAX, |disk| disk.free_bytes))
     }
@@ -94,7 +98,9 @@ impl Shared {
         let blocks = totals.blocks.max(adoption.map_or(0, |adoption| adoption.blocks));
         let bytes = totals.bytes.max(adoption.map_or(0, |adoption| adoption.bytes));
 
-        let disk = Disk::of(&self.options.folder).ok();
+        let without_cache =
+            |disk: Disk| Disk { free_bytes: disk.free_bytes.saturating_add(self.cache.bytes()), ..disk };
+        let disk = Disk::of(&self.options.folder).ok().map(without_cache);
         let max_bytes = self.options.storage_max_bytes.unwrap_or_else(|| {
             let used = totals.file_bytes + self.database.file_bytes() + (bytes - totals.bytes);
             let share = used.saturating_add(disk.map_or(0, |disk| disk.free_bytes)) / 100 * DISK_SHARE_PERCENT;
@@ -108,15 +114,21 @@ impl Shared {
     }
 
     fn shortage(&self, usage: &Usage) -> u64 {
-        let size = usage.max_bytes.min(usage.bytes.saturating_add(usage.free_bytes()));
-        let headroom = size / 100 * HEADROOM_PERCENT;
         let wanted = self.reclaiming.wanted_bytes.load(Ordering::Relaxed);
-        headroom.max(wanted).saturating_sub(usage.free_bytes())
+        usage.headroom().max(wanted).saturating_sub(usage.free_bytes())
     }
 
     /// Must be read before the usage. Otherwise, blocks that are written in between count in neither.
     fn queued_bytes(&self) -> u64 {
         (put::QUEUED_BYTES - self.queue_space.available_permits()) as u64
+    }
+
+    /// The size that the cache may have now.
+    pub(super) fn room_for_cache(&self) -> u64 {
+        // Small blocks are written twice: to the WAL, and to the database.
+        let queued = 2 * self.queued_bytes();
+        let usage = self.usage();
+        usage.free_bytes().saturating_sub(usage.headroom() + queued).min(self.options.cache_bytes)
     }
 
     /// Whether the queued blocks do not fit.

@@ -42,6 +42,11 @@ pub trait BlockExchange: Send + Sync + 'static {
     /// `Busy` means that such a node is worth waiting for.
     async fn fetch(&self, want: Want) -> Result<Option<Verified>>;
 
+    /// Like `fetch`, but a client waits for the block.
+    async fn fetch_for_member(&self, want: Want) -> Result<Option<Verified>> {
+        self.fetch(want).await
+    }
+
     /// Like `fetch`, but for the public. A source may hold back what it keeps only so that a removal can be undone.
     async fn fetch_for_stranger(&self, want: Want) -> Result<Option<Verified>> {
         self.fetch(want).await

@@ -1,5 +1,6 @@
 //! Tests of the whole store, and what they share.
 
+mod caching;
 mod conversion;
 mod dags;
 mod finding;
@@ -27,6 +28,7 @@ fn options(folder: &Path) -> Options {
     Options {
         folder: folder.to_owned(),
         storage_max_bytes: Some(1 << 30),
+        cache_bytes: 0,
         temp_pin_time: Duration::ZERO,
         shutdown: Shutdown::new(),
     }
