@@ -83,6 +83,7 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::{essential, finite};
 use pinfold_common::{Error, Result, files, telemetry};
 use pinfold_http::serve_metrics;
+use pinfold_transfer::Arrivals;
 pub use program::main;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -121,7 +122,9 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
     }
     let others = Arc::new(PeerExchange::new(channels.clone(), peers.clone()));
     let holders = Holders::new(channels.clone(), peers.clone());
-    let pinset = Pinset::new(channels.to(ServiceKind::Consensus, &own, &config.consensus));
+    let address = listeners.grpc.local_addr().map_err(|error| Error::internal(format!("read a socket: {error}")))?;
+    let arrivals = Arrivals::new(channels.clone(), peers.clone(), config.consensus.clone(), address.to_string());
+    let pinset = Pinset::new(channels.to(ServiceKind::Consensus, &own, &config.consensus), arrivals);
     let names = || {
         pinfold_common::model::names::follow(
             channels.to(ServiceKind::Consensus, &own, &config.consensus),

@@ -39,7 +39,7 @@ use pinfold_proto::consensus::state_client::StateClient;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
 use pinfold_proto::process::process_client::ProcessClient;
 use pinfold_proto::{consensus, monitor, types};
-use pinfold_transfer::Transfers;
+use pinfold_transfer::{Arrivals, Transfers};
 use prost::Message as _;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -81,6 +81,7 @@ pub struct Cluster {
     /// The connections for uploads, which can fill their windows in the other direction.
     upload_channels: Channels,
     transfers: Transfers,
+    pub arrivals: Arrivals,
     services: ServiceAddresses,
     own_consensus: Channel,
     pins: PinsClient<Channel>,
@@ -151,6 +152,12 @@ impl Cluster {
             zone_tag: pinfold_common::model::zone::DEFAULT_TAG.to_owned(),
             guessed: None,
             last_allocation: last_allocation::LastAllocation::default(),
+            arrivals: Arrivals::new(
+                channels.clone(),
+                peers.clone(),
+                services.consensus.clone(),
+                services.connector.clone(),
+            ),
             transfers: Transfers::new(channels.clone(), peers.clone(), Some(services.connector.clone())),
             peers,
             services: services.clone(),

@@ -1,6 +1,7 @@
 //! Reads content from the IPFS nodes of the cluster.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -13,12 +14,16 @@ use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::connector::FindProvidersCall;
 use pinfold_proto::consensus::Consistency;
 use pinfold_proto::types::Providers;
+use pinfold_transfer::Awaited;
 
 use super::ipfs_path::content_path;
 use super::{Operations, Permission};
 use crate::auth::User;
 use crate::cluster::RESOLVE_DEADLINE;
 use crate::cluster::fanout;
+
+/// Time for which one gRPC request waits for a block that is on its way. Clients give up after a minute.
+const ARRIVAL_TIME: Duration = Duration::from_secs(30);
 
 /// Reads blocks from all peers of the cluster.
 #[derive(Clone)]
@@ -69,8 +74,16 @@ impl Operations {
         root: Option<Cid>,
     ) -> Result<BoxStream<'static, Result<(Option<PeerId>, Verified)>>> {
         let is_tenant = user.require_own(Permission::Read)?.tenant().is_some();
-        let found = self.find_blocks(user, cids, first_peer.unwrap_or(self.cluster.own), root).await?;
+        let find = || self.find_blocks(user, cids.clone(), first_peer.unwrap_or(self.cluster.own), root);
+        let found = match root {
+            Some(root) => self.cluster.arrivals.read(&self.awaited(user, root, ARRIVAL_TIME), find).await?,
+            None => find().await?,
+        };
         Ok(found.map_ok(move |(peer, block)| (Some(peer).filter(|_| !is_tenant), block)).boxed())
+    }
+
+    pub(super) fn awaited(&self, user: &User, root: Cid, max_time: Duration) -> Awaited {
+        Awaited { root, viewer: user.viewer(), min_index: self.cluster.min_index(), max_time }
     }
 
     /// If no peer has the first block, the error says whether it is known to exist.

@@ -13,6 +13,8 @@ use crate::size::size_text;
 
 /// Part of the error for a block that is out of reach. It tells clients that the other blocks may be readable.
 pub const OUT_OF_REACH: &str = "not found, but some peers could not be asked";
+/// End of the error for a block whose pin is being fetched. It tells clients to ask again.
+pub const ON_ITS_WAY: &str = "is pinned and still on its way; try again";
 
 /// Formats a number with its noun, such as "1 copy" or "1,204 copies".
 pub fn count<N: Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {

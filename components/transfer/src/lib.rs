@@ -4,6 +4,7 @@
 //! of a process share one `link` to each peer, which limits the bytes in flight. A request fails only after silence,
 //! and what it has not delivered is requested again.
 
+mod arrival;
 mod dag;
 mod fetch;
 mod link;
@@ -20,6 +21,7 @@ use pinfold_common::model::peerset::{PeerState, PeersHandle};
 use pinfold_common::rpc::channel::Channels;
 use pinfold_common::{Cid, PeerId};
 
+pub use self::arrival::{Arrivals, Awaited};
 use self::dag::Dag;
 pub use self::fetch::{Fetch, Shortfall, Step};
 use self::link::Link;

@@ -37,7 +37,7 @@ impl ipfs_gateway::Node for BesideKubo {
 
     fn blocks(&self, root: Cid, search: Search, memory: ReaderMemory) -> AnyBlockSource {
         let peers = (search == Search::AllSources).then(|| self.peers.clone());
-        AnyBlockSource::new(Blocks { kubo: self.kubo.clone(), peers, root, memory })
+        self.pinset.awaiting(Blocks { kubo: self.kubo.clone(), peers, root, memory }, root, search)
     }
 
     async fn has_block(&self, cid: &Cid) -> Result<bool> {

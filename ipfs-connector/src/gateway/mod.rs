@@ -162,7 +162,7 @@ impl ipfs_gateway::Node for ClusterNode {
             Reach::Everywhere { .. } => Caching::ReadAndFill,
             Reach::Disk | Reach::Cluster => Caching::Off,
         };
-        AnyBlockSource::new(self.node.blocks(root, reach, memory).with_caching(caching))
+        self.pinset.awaiting(self.node.blocks(root, reach, memory).with_caching(caching), root, search)
     }
 
     async fn has_block(&self, cid: &Cid) -> Result<bool> {

@@ -1,14 +1,19 @@
-//! Looks up in this peer's pinset whether the cluster has promised to keep content.
+//! Looks up in this peer's pinset whether the cluster has promised to keep content, and waits for such content.
 
 use std::time::Duration;
 
-use ipfs_gateway::Standing;
+use ipfs_gateway::{AnyBlockSource, Search, Standing};
+use ipfs_unixfs::Verified;
+use ipfs_unixfs::content::BlockSource;
 use pinfold_common::content_address::other_version;
+use pinfold_common::memory::ReaderMemory;
+use pinfold_common::model::viewer::Viewer;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{GetCall, RemovalsCall};
+use pinfold_transfer::{Arrivals, Awaited};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -21,11 +26,20 @@ const PARALLEL_LOOKUPS: usize = 16;
 pub struct Pinset {
     consensus: Channel,
     turns: Semaphore,
+    arrivals: Arrivals,
 }
 
 impl Pinset {
-    pub fn new(consensus: Channel) -> Pinset {
-        Pinset { consensus, turns: Semaphore::new(PARALLEL_LOOKUPS) }
+    pub fn new(consensus: Channel, arrivals: Arrivals) -> Pinset {
+        Pinset { consensus, turns: Semaphore::new(PARALLEL_LOOKUPS), arrivals }
+    }
+
+    /// Lets a search in all sources wait while the pin of `root` is on its way.
+    pub fn awaiting(&self, blocks: impl BlockSource, root: Cid, search: Search) -> AnyBlockSource {
+        match search {
+            Search::OwnDisk => AnyBlockSource::new(blocks),
+            Search::AllSources => AnyBlockSource::new(AwaitedBlocks { blocks, root, arrivals: self.arrivals.clone() }),
+        }
     }
 
     /// A pin under the other version of the CID counts too, because subdomains always have version 1.
@@ -46,5 +60,23 @@ impl Pinset {
             }
         }
         Ok(Standing::Unknown)
+    }
+}
+
+#[derive(Clone)]
+struct AwaitedBlocks<S> {
+    blocks: S,
+    root: Cid,
+    arrivals: Arrivals,
+}
+
+impl<S: BlockSource> BlockSource for AwaitedBlocks<S> {
+    async fn blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
+        let awaited = Awaited { root: self.root, viewer: Viewer::Anonymous, min_index: 0, max_time: Duration::MAX };
+        self.arrivals.read(&awaited, || self.blocks.blocks(cids.clone())).await
+    }
+
+    fn memory(&self) -> ReaderMemory {
+        self.blocks.memory()
     }
 }

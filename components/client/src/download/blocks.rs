@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ipfs_unixfs::content::{self, BlockSource, ReadError, Resolved};
 use ipfs_unixfs::{Entity, Verified};
+use pinfold_common::model::phrases::ON_ITS_WAY;
 use pinfold_common::rpc::channel::{call, explain_call};
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api;
@@ -39,7 +40,13 @@ impl BlockSource for ClusterBlocks {
         let first_peer = self.holder.borrow().clone();
         let root = self.root.get_or_init(|| cids.first().map(Cid::to_bytes).unwrap_or_default()).clone();
         let request = api::ReadBlocksRequest { cids: cids.iter().map(Cid::to_bytes).collect(), first_peer, root };
-        let mut replies = call(WHAT, BLOCK_DEADLINE, self.client.content().read_blocks(request)).await?;
+        let mut replies = loop {
+            match call(WHAT, BLOCK_DEADLINE, self.client.content().read_blocks(request.clone())).await {
+                // The peer has waited already.
+                Err(error) if error.message.ends_with(ON_ITS_WAY) => {}
+                replies => break replies?,
+            }
+        };
         let mut blocks = Vec::new();
         for cid in cids {
             let block = match tokio::time::timeout(BLOCK_DEADLINE, replies.message()).await {
