@@ -55,6 +55,8 @@ pub struct ProxyConfig {
     pub http: HttpConfig,
     pub browsers: BrowserPolicy,
     pub node: NodeKind,
+    /// Whether reading calls fetch from the IPFS network.
+    pub fetches: bool,
     /// Further calls that administrators may send to Kubo, such as `files/write` or `files/*`.
     pub allowed_calls: Vec<String>,
     /// Limits the memory for the content of all responses. This limit cannot be configured.
@@ -173,9 +175,17 @@ fn proxy(file: &File, rest: &HttpConfig, anonymous: Anonymous) -> Result<Option<
         // If the name is unknown, ipfs-connector reports the error.
         _ => NodeKind::Kubo,
     };
+    let fetches = match (file.string("api.ipfsproxy.content")?.as_str(), node) {
+        ("pinned", _) => false,
+        ("any", NodeKind::Embedded) => true,
+        ("any", NodeKind::Kubo) => {
+            return Err(Error::invalid(format!("{SECTION}.content: `any` needs the embedded node")));
+        }
+        (other, _) => return Err(Error::invalid(format!("{SECTION}.content: {other:?} is neither pinned nor any"))),
+    };
     let browsers = browsers(file, &http, rest)?;
     let memory = MemoryLimit::default();
-    Ok(Some(ProxyConfig { browsers, http, node, allowed_calls, memory }))
+    Ok(Some(ProxyConfig { browsers, http, node, fetches, allowed_calls, memory }))
 }
 
 #[cfg(test)]

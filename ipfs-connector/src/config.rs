@@ -50,7 +50,7 @@ pub struct Config {
     /// `None` without an automatic certificate.
     pub challenges: Option<Challenges>,
     pub web_address: network::WebAddress,
-    /// The files with content that strangers do not get, whether or not the gateway is on.
+    /// The denylists for the IPFS network and the IPFS proxy. Empty if neither needs them.
     pub denylists: Vec<PathBuf>,
     /// Delegated routers to ask about content and IPNS names outside of the cluster. `None` prevents such look-ups.
     pub routers: Option<Routers>,
@@ -104,6 +104,8 @@ impl Config {
 
     pub fn with_identity(file: &File, identity: &Identity) -> Result<Config> {
         let backend = backend(file)?;
+        let has_network = matches!(&backend, Backend::Embedded(embedded) if embedded.network.is_some());
+        let needs_denylists = has_network || file.string("api.ipfsproxy.content")? == "any";
         Ok(Config {
             tls: Tls::of_peer(file.folder(), WIRE_VERSION, &file.secret()?, identity, ServiceKind::Connector)?,
             folder: file.folder().to_owned(),
@@ -112,7 +114,7 @@ impl Config {
             gateway: GatewayConfig::from_file(file)?,
             web_address: network::WebAddress::from_file(file)?,
             routers: routers(file, &backend)?,
-            denylists: denylists(file)?,
+            denylists: if needs_denylists { denylists(file)? } else { Vec::new() },
             backend,
             tracker: tracker(file)?,
             informers: informers(file)?,
@@ -139,8 +141,7 @@ impl Config {
         }
         if let Some(gateway) = &self.gateway {
             pinfold_http::check_files(&gateway.http)?;
-        } else if !matches!(&self.backend, Backend::Embedded(embedded) if embedded.network.is_some()) {
-            return Ok(Vec::new());
+            return ipfs_gateway::check_denylists(&gateway.options.denylists);
         }
         ipfs_gateway::check_denylists(&self.denylists)
     }

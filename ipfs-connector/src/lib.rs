@@ -110,7 +110,8 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
         Backend::Embedded(embedded) => Some(DataFolder::load(&embedded.folder, &config.folder, &folder)),
         Backend::Kubo(_) => None,
     };
-    let surroundings = Surroundings { channels: channels.clone(), peers: peers.clone(), data_folder };
+    let surroundings =
+        Surroundings { channels: channels.clone(), peers: peers.clone(), data_folder, denylist: Denylist::default() };
     let Some(listeners) = wait_for_disk(&config, listeners, &surroundings, &shutdown).await? else { return Ok(()) };
 
     let gateway = match &config.gateway {
@@ -168,10 +169,10 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
                         serving.spawn(essential("IPFS gateway", gateway, shutdown.clone()));
                         denylist
                     }
-                    None if node.network().is_some() => Denylist::load(config.denylists.clone()).await?,
-                    None => Denylist::load(Vec::new()).await?,
+                    None => Denylist::load(config.denylists.clone()).await?,
                 };
                 serving.spawn(finite("denylists", denylist.clone().watch(shutdown.clone()), shutdown.clone()));
+                let surroundings = Surroundings { denylist: denylist.clone(), ..surroundings.clone() };
                 let participant = node.network().cloned().map(|network| Participant {
                     node: node.clone(),
                     network,
@@ -179,8 +180,7 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
                     denylist,
                     web_address: config.web_address.clone(),
                 });
-                run_with(config, listeners, Arc::new(node.clone()), participant, surroundings.clone(), shutdown.clone())
-                    .await
+                run_with(config, listeners, Arc::new(node.clone()), participant, surroundings, shutdown.clone()).await
             };
             let ran = running.await;
             // If `run_with` has failed, the gateway is still running and must be stopped.
@@ -204,6 +204,7 @@ struct Surroundings {
     peers: PeersHandle,
     /// `None` with Kubo.
     data_folder: Option<DataFolder>,
+    denylist: Denylist,
 }
 
 /// Runs the connector without a node while the disk of the embedded node is absent. Returns the listeners when the node
@@ -257,7 +258,7 @@ async fn run_with(
     surroundings: Surroundings,
     shutdown: Shutdown,
 ) -> Result<()> {
-    let Surroundings { channels, peers, data_folder } = surroundings;
+    let Surroundings { channels, peers, data_folder, denylist } = surroundings;
     let own = config.tls.own();
     let folder = config.folder.join(FOLDER);
     let store = store::Store::open(&folder, config.tracker.policy, shutdown.clone()).await?;
@@ -311,6 +312,7 @@ async fn run_with(
     let is_public = records.network.as_ref().is_some_and(|network| network.config().mode == Mode::Public);
     let names = pinfold_common::model::names::follow(consensus.clone(), is_public, shutdown.clone());
     let resolver = Arc::new(Names::without_cache(records.clone()));
+    let caching_resolver = Names::new(Default::default(), records.clone());
     let checker = (!config.tracker.is_witness).then(|| names::checker::Checker {
         names: names.clone(),
         resolver: resolver.clone(),
@@ -382,6 +384,8 @@ async fn run_with(
             .collect(),
         routers: config.routers,
         resolver,
+        caching_resolver,
+        denylist,
         workers: node.workers().into_iter().chain(ipns.iter().map(|ipns| ipns.worker.clone())).collect(),
         data_folder: data_folder.clone(),
         trigger,

@@ -8,6 +8,7 @@ use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::node_client::NodeClient;
+use pinfold_proto::connector::outside_client::OutsideClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::state_client::StateClient;
@@ -29,6 +30,11 @@ impl Streams<'_> {
     pub fn node(&self) -> NodeClient<Channel> {
         let connector = self.0.own_connector(&self.0.stream_channels);
         NodeClient::new(connector).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub fn outside(&self) -> OutsideClient<Channel> {
+        let connector = self.0.own_connector(&self.0.stream_channels);
+        OutsideClient::new(connector).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn tracker(&self, peer: &PeerInfo) -> TrackerClient<Channel> {

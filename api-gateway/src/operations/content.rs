@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Verified;
-use ipfs_unixfs::content::{BlockSource, Resolved, resolve};
+use ipfs_unixfs::content::BlockSource;
 use parking_lot::Mutex;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::rpc::channel::{call, traced};
@@ -16,7 +16,6 @@ use pinfold_proto::consensus::Consistency;
 use pinfold_proto::types::Providers;
 use pinfold_transfer::Awaited;
 
-use super::ipfs_path::content_path;
 use super::{Operations, Permission};
 use crate::auth::User;
 use crate::cluster::RESOLVE_DEADLINE;
@@ -35,6 +34,13 @@ pub struct ClusterBlocks {
     /// The first block that was read. All others lie below it.
     root: Arc<OnceLock<Option<Cid>>>,
     memory: ReaderMemory,
+}
+
+impl ClusterBlocks {
+    /// The same source for the blocks of another DAG.
+    pub(super) fn below(&self, root: Cid) -> ClusterBlocks {
+        ClusterBlocks { root: Arc::new(OnceLock::from(Some(root))), ..self.clone() }
+    }
 }
 
 impl BlockSource for ClusterBlocks {
@@ -125,10 +131,4 @@ impl Operations {
         let holder = Arc::new(Mutex::new(self.cluster.own));
         Ok(ClusterBlocks { operations: self.clone(), user: user.clone(), holder, root: Arc::default(), memory })
     }
-}
-
-/// Follows a path such as `/ipfs/<cid>/a/b` through the blocks of the cluster.
-pub async fn follow(blocks: &ClusterBlocks, path: &str) -> Result<Resolved> {
-    let (root, segments) = content_path(path)?;
-    Ok(resolve(blocks, root, &segments).await?)
 }

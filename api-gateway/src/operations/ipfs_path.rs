@@ -52,16 +52,34 @@ pub fn parse(path: &str) -> Result<IpfsPath> {
     }
 }
 
-/// Splits a path into its root and the names below it. Rejects `/ipns` paths, because only Kubo can resolve them.
+/// Returns the plain form of any path that Kubo accepts: with its namespace, and without `.`, `..` and empty segments.
+pub fn clean_path(path: &str) -> Result<String> {
+    let full = match path.split_once("://") {
+        Some((namespace @ ("ipfs" | "ipns"), rest)) => format!("/{namespace}/{rest}"),
+        Some(_) | None if path.starts_with('/') => path.to_owned(),
+        Some(_) | None => format!("/ipfs/{path}"),
+    };
+    let mut segments = Vec::new();
+    for segment in full.split('/').filter(|segment| !matches!(*segment, "" | ".")) {
+        if segment == ".." {
+            segments.pop();
+        } else {
+            segments.push(segment);
+        }
+    }
+    let cleaned = format!("/{}", segments.join("/"));
+    // The error quotes what the client has sent.
+    check_path(&cleaned).map_err(|error| check_path(path).err().unwrap_or(error))?;
+    Ok(cleaned)
+}
+
+/// Splits a path without a name into its root and the segments below it.
 pub fn content_path(path: &str) -> Result<(Cid, Vec<String>)> {
     let full = match parse(path)? {
         IpfsPath::Root(cid) => return Ok((cid, Vec::new())),
         IpfsPath::Unresolved(full) => full,
     };
-    let mut segments = full.split('/').filter(|segment| !segment.is_empty());
-    if segments.next() == Some("ipns") {
-        return Err(Error::invalid(format!("{}: IPNS names need Kubo", shorten(path))));
-    }
+    let mut segments = full.split('/').filter(|segment| !segment.is_empty()).skip(1);
     let root = parse_cid(segments.next().unwrap_or_default())?;
     Ok((root, segments.map(str::to_owned).collect()))
 }

@@ -1,9 +1,7 @@
-//! Reads names, changes their settings, and resolves the names of others.
+//! Reads names, and changes their settings.
 
-use pinfold_common::model::names::{self, current, text};
-use pinfold_common::rpc::channel::call;
+use pinfold_common::model::names::{self, current};
 use pinfold_common::{Code, Error, Result};
-use pinfold_proto::connector::ResolveCall;
 use pinfold_proto::consensus::ReadNamesCall;
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::types::configure_name::Existence;
@@ -11,7 +9,6 @@ use pinfold_proto::types::{ConfigureName, Name, Role};
 
 use super::{Operations, Permission, audit, privacy};
 use crate::auth::User;
-use crate::cluster::RESOLVE_DEADLINE;
 
 /// The key that Kubo uses by default.
 pub const DEFAULT_KEY: &str = "self";
@@ -24,7 +21,7 @@ impl Operations {
         Ok(self.all_names().await?.into_iter().filter_map(|name| privacy::name(&viewer, name)).collect())
     }
 
-    async fn all_names(&self) -> Result<Vec<Name>> {
+    pub(super) async fn all_names(&self) -> Result<Vec<Name>> {
         Ok(self.cluster.read_names(ReadNamesCall::default()).await?.names)
     }
 
@@ -120,21 +117,6 @@ impl Operations {
         };
         audit::record(user, "export the key of a name", &name.name, &key);
         key
-    }
-
-    /// Resolves a path that begins with `/ipns/`. The names of this cluster need no look-up.
-    pub async fn look_up(&self, user: &User, path: &str) -> Result<String> {
-        let path = names::parse_followed(path)?;
-        user.require_own(Permission::Read)?;
-        // What a name points to is public.
-        for name in self.all_names().await?.iter().filter(|name| !name.versions.is_empty()) {
-            if let Some(below) = text::link(name).and_then(|link| path.strip_prefix(&link)) {
-                return Ok(format!("/ipfs/{}{below}", text::cid(current(name))));
-            }
-        }
-        let reply =
-            call("resolve the name", RESOLVE_DEADLINE, self.cluster.node().look_up(ResolveCall { path })).await?;
-        Ok(reply.path)
     }
 }
 

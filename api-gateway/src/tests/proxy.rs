@@ -47,7 +47,7 @@ async fn pins_of_the_cluster_are_changed_and_listed_with_the_json_of_kubo() {
 async fn errors_have_the_format_of_kubo() {
     let gateway = Gateway::start().await;
     for (call, status, code, message) in [
-        ("pin/rm?arg=bafkqaaa", 500, 0, "not pinned or pinned indirectly: pin is not part of the pinset"),
+        ("pin/rm?arg=bafkqaaa", 500, 0, "not pinned or pinned indirectly"),
         ("pin/ls?arg=bafkqaaa", 500, 0, "path 'bafkqaaa' is not pinned"),
         ("pin/ls?type=odd", 400, 1, "invalid type 'odd', must be one of {direct, indirect, recursive, all}"),
         ("pin/add", 400, 1, "argument \"arg\" is required"),

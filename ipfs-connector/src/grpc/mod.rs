@@ -5,6 +5,7 @@ mod challenges;
 mod followers;
 mod holdings;
 mod node;
+mod outside;
 mod tracker;
 
 use std::path::Path;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 pub use followers::ChangedStatuses;
 use ipfs_network::routers::Routers;
+use pinfold_common::memory::MemoryLimit;
 use pinfold_common::program::process;
 use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::shutdown::Shutdown;
@@ -19,6 +21,7 @@ use pinfold_proto::connector::blocks_server::BlocksServer;
 use pinfold_proto::connector::challenges_server::ChallengesServer;
 use pinfold_proto::connector::holdings_server::HoldingsServer;
 use pinfold_proto::connector::node_server::NodeServer;
+use pinfold_proto::connector::outside_server::OutsideServer;
 use pinfold_proto::connector::tracker_server::TrackerServer;
 use tonic::service::Routes;
 
@@ -44,6 +47,8 @@ pub struct Shared {
     pub gateway_url: Option<String>,
     pub routers: Option<Routers>,
     pub resolver: Arc<ipfs_network::names::Names>,
+    pub caching_resolver: ipfs_network::names::Names,
+    pub denylist: ipfs_gateway::Denylist,
     pub workers: Vec<pinfold_common::program::workers::Worker>,
     /// `None` with Kubo.
     pub data_folder: Option<DataFolder>,
@@ -58,6 +63,10 @@ pub fn routes(shared: Shared, folder: &Path) -> Routes {
     let shared = Arc::new(shared);
     Routes::new(NodeServer::new(node::NodeService(shared.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES))
         .add_service(ChallengesServer::new(challenges::ChallengesService(shared.challenges.clone())))
+        .add_service(OutsideServer::new(outside::OutsideService {
+            shared: shared.clone(),
+            memory: MemoryLimit::default(),
+        }))
         .add_service(process::service(folder, shared.workers.clone()))
         .add_service(
             TrackerServer::new(tracker::TrackerService(shared.clone()))

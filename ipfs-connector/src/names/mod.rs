@@ -6,7 +6,7 @@ pub mod publisher;
 
 use std::time::Duration;
 
-use ipfs_network::names::Names;
+use ipfs_network::names::{Failure, Names};
 use pinfold_common::ids::shorten;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::{Error, Result};
@@ -33,10 +33,7 @@ async fn look_up_with_record(names: &Names, path: &str) -> Result<(Resolution, V
         .strip_prefix("/ipns/")
         .ok_or_else(|| Error::invalid(format!("{:?} does not begin with /ipns/", shorten(path))))?;
     let mut segments = rest.split('/').filter(|segment| !segment.is_empty());
-    let named = names.resolve(segments.next().unwrap_or_default()).await.map_err(|failure| match failure.status {
-        http::StatusCode::NOT_FOUND => Error::not_found(failure.message),
-        _ => Error::unavailable(failure.message),
-    })?;
+    let named = names.resolve(segments.next().unwrap_or_default()).await.map_err(error_of)?;
     let below = named.path.iter().map(String::as_str).chain(segments);
     let path = below.fold(format!("/ipfs/{}", named.cid), |path, name| format!("{path}/{name}"));
     Ok(match named.signer {
@@ -45,6 +42,13 @@ async fn look_up_with_record(names: &Names, path: &str) -> Result<(Resolution, V
         }
         None => (Resolution { path, ..Resolution::default() }, Vec::new()),
     })
+}
+
+pub fn error_of(failure: Failure) -> Error {
+    match failure.status {
+        http::StatusCode::NOT_FOUND => Error::not_found(failure.message),
+        _ => Error::unavailable(failure.message),
+    }
 }
 
 async fn report(consensus: &Channel, change: Change) -> Result<()> {

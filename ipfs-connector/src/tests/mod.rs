@@ -178,7 +178,12 @@ impl TestPeer {
         let address = grpc.local_addr().unwrap().to_string();
         let config = self.config();
         let channels = Channels::new(config.tls.clone());
-        let surroundings = Surroundings { channels: channels.clone(), peers: self.peers.clone(), data_folder: None };
+        let surroundings = Surroundings {
+            channels: channels.clone(),
+            peers: self.peers.clone(),
+            data_folder: None,
+            denylist: Default::default(),
+        };
         let stop = Shutdown::new();
         let listeners = Listeners { grpc, metrics: None };
         let running = tokio::spawn(run_with(config, listeners, node, None, surroundings, stop.clone()));

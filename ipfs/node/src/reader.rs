@@ -106,6 +106,12 @@ impl NodeBlocks {
             return Err(NodeError::NoProviders(format!("block {cid}: not on this node's disk")));
         }
         let from_peers = self.fetch_from_peers(want).await.map(Fetched::FromPeer);
+        if let (Err(NodeError::NoProviders(why)), Reach::Cluster) = (&from_peers, self.reach)
+            && cid == self.root
+        {
+            let advice = "the IPFS network is asked only if ipfs.gateway.content is any";
+            return Err(NodeError::NoProviders(format!("{why}; {advice}")));
+        }
         let (Err(of_peers), Reach::Everywhere { max_outside_bytes }) = (&from_peers, self.reach) else {
             return from_peers;
         };

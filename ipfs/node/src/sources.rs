@@ -86,7 +86,7 @@ impl Sources {
 
     async fn fetch_with(&self, want: Want, deadline: Duration, pauses: &[Duration], busy: IfBusy) -> Result<Verified> {
         check_hash_known(&want.cid)?;
-        // Kubo never sends this block.
+        // Kubo never sends the block of zero bytes.
         if let Some(block) = Verified::empty(&want.cid) {
             return Ok(block);
         }

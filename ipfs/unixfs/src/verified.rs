@@ -72,10 +72,13 @@ impl Verified {
         inline_data(cid).map(|data| Verified(Block { cid: *cid, data: Bytes::copy_from_slice(data) }))
     }
 
-    /// Returns the block of zero bytes, if this is its CID.
+    /// Returns the block of zero bytes or of the empty folder, if this is its CID. Every Kubo node has both.
     pub fn empty(cid: &Cid) -> Option<Verified> {
-        let is_empty = check_hash_known(cid).is_ok() && data_matches(cid, &[]);
-        is_empty.then(|| Verified(Block { cid: *cid, data: Bytes::new() }))
+        const FOLDER: &[u8] = &[0x0a, 2, 8, 1];
+
+        check_hash_known(cid).ok()?;
+        let data = [&[], FOLDER].into_iter().find(|data| data_matches(cid, data))?;
+        Some(Verified(Block { cid: *cid, data: Bytes::from_static(data) }))
     }
 
     pub fn cid(&self) -> &Cid {

@@ -23,7 +23,7 @@ use super::respond::{self, Answer};
 use super::upload::{File, Files};
 use crate::api::multipart;
 use crate::operations::add::{AddParams, CarStats, Event, Format, WithoutRoots};
-use crate::operations::follow;
+use crate::operations::clean_path;
 
 /// A link in DAG-JSON.
 #[derive(Serialize)]
@@ -86,14 +86,14 @@ impl Call<'_> {
     pub(super) async fn dag_get(&self) -> Result<Answer> {
         let to = self.codec("output-codec", codec::DAG_JSON)?;
         let blocks = self.blocks()?;
-        let Resolved { cid, remainder: path, .. } = follow(&blocks, self.argument()?).await?;
+        let Resolved { cid, remainder: path, .. } = blocks.follow(self.argument()?).await?;
         let document = encode_value(&read_block(&blocks, &cid).await?, &path, to)?;
         let document = self.memory.hold(document.into());
         respond::data(stream::iter([Ok::<_, Error>(document)]).boxed(), "text/plain", None).await
     }
 
     pub(super) async fn dag_resolve(&self) -> Result<Answer> {
-        let Resolved { cid, remainder: path, .. } = follow(&self.blocks()?, self.argument()?).await?;
+        let Resolved { cid, remainder: path, .. } = self.blocks()?.follow(self.argument()?).await?;
         Ok(respond::json(&Resolution {
             cid: LinkObject::new(&cid),
             rem_path: path.iter().flat_map(|name| ["/", name]).collect(),
@@ -101,12 +101,16 @@ impl Call<'_> {
     }
 
     pub(super) async fn resolve(&self) -> Result<Answer> {
-        let path = self.argument()?;
-        let Resolved { cid, remainder: rest, .. } = follow(&self.blocks()?, path).await?;
+        let path = &clean_path(self.argument()?)?;
+        if path.starts_with("/ipns/") && !self.query.flag("recursive", true)? {
+            return Ok(respond::json(&PathObject { path: self.resolve_name(path).await? }));
+        }
+        let Resolved { cid, remainder: rest, .. } = self.blocks()?.follow(path).await?;
         let root = path.trim_start_matches("/ipfs/");
         let cids =
             if self.query.get("cid-base").is_empty() { CidText::like(root).unwrap_or(self.cids) } else { self.cids };
-        let segments = ["/ipfs".to_owned(), cids.write(&cid)].into_iter().chain(rest);
+        let namespace = if path.starts_with("/ipld/") { "/ipld" } else { "/ipfs" };
+        let segments = [namespace.to_owned(), cids.write(&cid)].into_iter().chain(rest);
         Ok(respond::json(&PathObject { path: segments.collect::<Vec<_>>().join("/") }))
     }
 

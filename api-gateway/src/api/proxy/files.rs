@@ -8,7 +8,7 @@ use pinfold_common::{Cid, Error, Result};
 
 use super::Call;
 use super::respond::{self, Answer};
-use crate::operations::{ClusterBlocks, follow};
+use crate::operations::{PathReader, clean_path};
 
 type Content = BoxStream<'static, Result<bytes::Bytes>>;
 
@@ -48,25 +48,25 @@ impl Call<'_> {
             (true, true) => (Archive::TarGzip { level: level()? }, "application/gzip"),
             (true, false) => (Archive::Gzip { level: level()? }, "application/gzip"),
         };
-        let path = self.argument()?;
+        let path = &clean_path(self.argument()?)?;
         let blocks = self.blocks()?;
         let cid = end_of(&blocks, path).await?;
 
-        let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned();
+        let name = path.rsplit('/').next().unwrap_or_default().to_owned();
         respond::data(write_archive(blocks, name, cid, archive).await?, media_type, None).await
     }
 }
 
 /// Returns the CID to which a path leads.
-pub(super) async fn end_of(blocks: &ClusterBlocks, path: &str) -> Result<Cid> {
-    let resolved = follow(blocks, path).await?;
+pub(super) async fn end_of(blocks: &PathReader, path: &str) -> Result<Cid> {
+    let resolved = blocks.follow(path).await?;
     match resolved.remainder.first() {
         None => Ok(resolved.cid),
         Some(name) => Err(ReadError::NoSuchLink { cid: Box::new(resolved.cid), name: name.clone() }.into()),
     }
 }
 
-async fn open_file(blocks: &ClusterBlocks, path: &str) -> Result<FileNode> {
+async fn open_file(blocks: &PathReader, path: &str) -> Result<FileNode> {
     let cid = end_of(blocks, path).await?;
     match load(blocks, &cid).await?.kind {
         EntityKind::File(node) => Ok(node),
@@ -76,7 +76,7 @@ async fn open_file(blocks: &ClusterBlocks, path: &str) -> Result<FileNode> {
     }
 }
 
-async fn whole_file(blocks: ClusterBlocks, path: &str) -> Result<Content> {
+async fn whole_file(blocks: PathReader, path: &str) -> Result<Content> {
     let file = open_file(&blocks, path).await?;
     Ok(read_file(blocks, &file, 0..file.size_bytes()).map_err(Error::from).boxed())
 }

@@ -15,7 +15,7 @@ use super::cid_text::CidText;
 use super::files::end_of;
 use super::respond::{self, Answer};
 use super::stat::mode_in_go;
-use crate::operations::ClusterBlocks;
+use crate::operations::PathReader;
 
 /// Number of entries whose blocks are read at the same time.
 const PARALLEL_READS: usize = 8;
@@ -110,7 +110,7 @@ impl Call<'_> {
 type Links = BoxStream<'static, Result<LinkObject>>;
 
 /// Returns the entries of a directory, or no entries for a file.
-async fn entries(blocks: ClusterBlocks, cid: Cid, order: Order, detail: Detail, cids: CidText) -> Result<Links> {
+async fn entries(blocks: PathReader, cid: Cid, order: Order, detail: Detail, cids: CidText) -> Result<Links> {
     let kind = load(&blocks, &cid).await?.kind;
     if let EntityKind::File(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) = kind {
         return Ok(stream::empty().boxed());
@@ -139,7 +139,7 @@ async fn entries(blocks: ClusterBlocks, cid: Cid, order: Order, detail: Detail, 
     Ok(described.buffered(PARALLEL_READS).boxed())
 }
 
-async fn describe(blocks: &ClusterBlocks, link: Link, detail: Detail, cids: CidText) -> Result<LinkObject> {
+async fn describe(blocks: &PathReader, link: Link, detail: Detail, cids: CidText) -> Result<LinkObject> {
     let mut object = LinkObject {
         name: String::from_utf8_lossy(&link.name).into_owned(),
         hash: cids.write(&link.cid),

@@ -14,6 +14,7 @@ mod ls;
 mod names;
 mod node;
 mod options;
+mod paths;
 mod pin_list;
 mod pins;
 mod refs;
@@ -51,7 +52,7 @@ use crate::api::pipeline::{ResponseCounters, span_of, with_access_control};
 use crate::auth::{AccessControl, User};
 use crate::config::NodeKind;
 use crate::config::ProxyConfig;
-use crate::operations::{ClusterBlocks, Operations};
+use crate::operations::Operations;
 
 const PREFIX: &str = "/api/v0/";
 
@@ -72,6 +73,9 @@ struct Shared {
 /// A call with everything that its handler needs.
 struct Call<'a> {
     operations: &'a Operations,
+    config: &'a ProxyConfig,
+    /// The option `timeout`.
+    time_limit: Option<Duration>,
     user: User,
     /// Limits the memory for the content that this client reads.
     memory: ReaderMemory,
@@ -145,7 +149,7 @@ impl Shared {
             let error = Error::not_found(format!("this port has only the IPFS API, at {PREFIX}"));
             return Ok(respond::error_with_status(&error, StatusCode::NOT_FOUND));
         };
-        let (name, argument) = calls::split_argument(call);
+        let (name, argument) = calls::split_argument(call.strip_suffix('/').unwrap_or(call));
         // Kubo would show a tenant what other users have.
         let is_tenant = user.viewer().tenant().is_some();
         let is_own_call = calls::route(name, NodeKind::Embedded, &[]).is_ok();
@@ -169,7 +173,17 @@ impl Shared {
         let memory = self.config.memory.reader(CloseConnection::signal_of(&parts.extensions));
         let cids = CidText::of(&query)?;
         let limit = time_limit(&query)?;
-        let call = Call { operations: &self.operations, user, memory, parts, query, cids, arguments };
+        let call = Call {
+            operations: &self.operations,
+            config: &self.config,
+            time_limit: limit,
+            user,
+            memory,
+            parts,
+            query,
+            cids,
+            arguments,
+        };
         respond::within(limit, call.handle(command, body)).await
     }
 }
@@ -219,11 +233,6 @@ impl Call<'_> {
             Command::SwarmPeers => self.swarm_peers().await,
             Command::Version => Ok(self.version()),
         }
-    }
-
-    /// The blocks of the cluster.
-    fn blocks(&self) -> Result<ClusterBlocks> {
-        self.operations.blocks(&self.user, self.memory.clone())
     }
 
     /// The arguments of a call that needs at least one.

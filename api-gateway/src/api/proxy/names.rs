@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::Call;
 use super::cid_text::base_of_name;
 use super::respond::{self, Answer};
-use crate::operations::{DEFAULT_KEY, MAX_WAIT};
+use crate::operations::{DEFAULT_KEY, MAX_WAIT, clean_path};
 
 impl Call<'_> {
     pub(super) async fn key_gen(&self) -> Result<Answer> {
@@ -53,7 +53,7 @@ impl Call<'_> {
             ));
         }
         self.ipns_base()?;
-        let cid = self.operations.resolve(&self.user, &path).await?;
+        let cid = self.cid_of(&path).await?;
         let label = self.name_of_key().await?;
         let mut request = PublishName { name: label, cid: cid.to_bytes(), ..PublishName::default() };
         if !self.query.get("ttl").is_empty() {
@@ -73,9 +73,6 @@ impl Call<'_> {
     }
 
     pub(super) async fn name_resolve(&self) -> Result<Answer> {
-        if !self.query.flag("recursive", true)? {
-            return Err(Error::invalid("parameter recursive: the cluster always resolves a name to its content"));
-        }
         let name = match self.arguments.as_slice() {
             [] => {
                 let label = self.operations.default_key(&self.user).await?;
@@ -83,8 +80,9 @@ impl Call<'_> {
             }
             _ => self.argument()?.to_owned(),
         };
-        let path = if name.contains('/') { name } else { format!("/ipns/{name}") };
-        Ok(respond::json(&json!({ "Path": self.operations.look_up(&self.user, &path).await? })))
+        let has_namespace = name.starts_with('/') || name.starts_with("ipns/") || name.contains("://");
+        let path = if has_namespace { to_path(&name)? } else { format!("/ipns/{name}") };
+        Ok(respond::json(&json!({ "Path": self.resolve_name(&clean_path(&path)?).await? })))
     }
 
     /// As in Kubo, a key can be given by its name or its ID, and only the default one need not be created first.

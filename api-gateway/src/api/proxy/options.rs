@@ -142,10 +142,9 @@ const fn of_command(command: Command) -> &'static [Definition] {
         }
         Command::RepoStat => options!["size-only" | "s" Bool Obeyed, "human" | "H" Bool WithoutEffect],
         Command::RepoVersion => options!["quiet" | "q" Bool WithoutEffect],
-        // These options concern only IPNS names, which are refused.
         Command::Resolve => options![
             "dht-record-count" | "dhtrc" Integer WithoutEffect, "dht-timeout" | "dhtt" Text WithoutEffect,
-            "recursive" | "r" Bool WithoutEffect,
+            "recursive" | "r" Bool Obeyed,
         ],
         Command::RoutingFindprovs => options!["num-providers" | "n" Integer Obeyed, "verbose" | "v" Bool WithoutEffect],
         Command::StatsBw => options![

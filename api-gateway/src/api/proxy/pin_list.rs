@@ -141,7 +141,7 @@ impl Call<'_> {
         let mut entries = Vec::new();
         let mut maybe_indirect = Vec::new();
         for path in paths {
-            let cid = self.operations.resolve(&self.user, path).await?;
+            let cid = self.cid_of(path).await?;
             let pin = self.operations.get(&self.user, &cid, Consistency::Local).await?.pin;
             let is_recursive = pin.as_ref().is_some_and(|pin| pin.max_depth != 0);
             match pin.map(|pin| wanted.entry(pin)).transpose()?.flatten() {

@@ -57,7 +57,7 @@ impl Call<'_> {
         let mode = if is_direct { PinMode::Direct } else { options.mode };
         let mut pins = Vec::new();
         for path in self.arguments()? {
-            let cid = self.operations.resolve(&self.user, path).await?;
+            let cid = self.cid_of(path).await?;
             // A direct pin in place of a recursive one would release the content below it.
             if mode == PinMode::Direct && self.own_mode(&cid).await? == Some(PinMode::Recursive) {
                 return Err(Error::rejected(format!("pin: {cid} already pinned recursively")));
@@ -79,14 +79,13 @@ impl Call<'_> {
     pub(super) async fn pin_rm(&self) -> Result<Answer> {
         let mut pins = Vec::new();
         for path in self.arguments()? {
-            let cid = self.operations.resolve(&self.user, path).await?;
+            let cid = self.cid_of(path).await?;
             if !self.query.flag("recursive", true)? && self.own_mode(&cid).await? == Some(PinMode::Recursive) {
                 return Err(Error::rejected(format!("{cid} is pinned recursively")));
             }
             self.operations.unpin(&self.user, &cid, Vec::new()).await.map_err(|error| match error.code {
-                // Clients of Kubo recognise this error by its first part, and clients of IPFS Cluster by its second
-                // part.
-                Code::NotFound => error.context("not pinned or pinned indirectly"),
+                // Clients of Kubo compare the whole text.
+                Code::NotFound => Error::not_found("not pinned or pinned indirectly"),
                 _ => error,
             })?;
             pins.push(self.cids.write(&cid));
@@ -99,8 +98,8 @@ impl Call<'_> {
         let [from, to] = self.arguments.as_slice() else {
             return Err(Error::invalid("arguments \"from-path\" and \"to-path\" are required"));
         };
-        let from = self.operations.resolve(&self.user, from).await?;
-        let to = self.operations.resolve(&self.user, to).await?;
+        let from = self.cid_of(from).await?;
+        let to = self.cid_of(to).await?;
         let pin = self.operations.get(&self.user, &from, Consistency::Linearizable).await?.pin;
         if pin.is_none_or(|pin| PinMode::of_depth(pin.max_depth) != PinMode::Recursive) {
             return Err(Error::not_found(format!("'from' cid was not recursively pinned already: {from}")));
@@ -135,7 +134,7 @@ impl Call<'_> {
 
     /// With the option `offline`, fails unless the cluster has the content already.
     async fn check_offline(&self, cid: &Cid, mode: PinMode) -> Result<()> {
-        if !self.query.flag("offline", false)? && !self.query.flag("local", false)? {
+        if !self.is_offline()? {
             return Ok(());
         }
         match mode {

@@ -13,7 +13,7 @@ use super::Call;
 use super::cid_text::CidText;
 use super::files::end_of;
 use super::respond::{self, Answer};
-use crate::operations::ClusterBlocks;
+use crate::operations::PathReader;
 
 const DEFAULT_FORMAT: &str = "<dst>";
 /// Maximum length of the parameter `format`, whose placeholders are replaced by much longer text.
@@ -32,7 +32,7 @@ struct RefObject {
 }
 
 struct Refs {
-    pending: VecDeque<Traversal<ClusterBlocks>>,
+    pending: VecDeque<Traversal<PathReader>>,
     format: String,
     cids: CidText,
     max_depth: Option<u64>,

@@ -9,7 +9,7 @@ use super::Call;
 use super::files::end_of;
 use super::respond::{self, Answer};
 use crate::api::multipart::go_mode;
-use crate::operations::ClusterBlocks;
+use crate::operations::PathReader;
 
 /// The bits for the type of a file in Go.
 const GO_DIRECTORY: u32 = 1 << 31;
@@ -133,7 +133,7 @@ impl Call<'_> {
                 size_local += bytes;
                 Ok(())
             };
-            let local = visit_all(blocks, cid, count).await?.is_none();
+            let local = visit_all(blocks.offline(), cid, count).await?.is_none();
             // Kubo counts a block once for each link to it, so that the sizes are equal if nothing is missing.
             let size_local = if local { stat.cumulative_size } else { size_local };
             stat = FileStat { with_locality: true, local, size_local, ..stat };
@@ -144,10 +144,11 @@ impl Call<'_> {
 
 /// Passes the CID and the size of each block of a DAG to `visit`, once. Returns the error of the first missing block.
 pub(super) async fn visit_all(
-    blocks: ClusterBlocks,
+    blocks: PathReader,
     root: Cid,
     mut visit: impl FnMut(&Cid, u64) -> Result<()>,
 ) -> Result<Option<Error>> {
+    let is_offline = blocks.is_offline();
     let mut traversal = Traversal::new(blocks, root);
     let mut seen = Visited::default();
     let mut missing = None;
@@ -159,6 +160,8 @@ pub(super) async fn visit_all(
                 traversal.set_caller_bytes(2 * seen.size_bytes());
             }
             Ok(None) => return Ok(missing),
+            // The search for each further block would take as long.
+            Err(ReadError::Source(error)) if error.code == Code::NotFound && !is_offline => return Ok(Some(error)),
             Err(ReadError::Source(error)) if error.code == Code::NotFound => {
                 if missing.is_none() {
                     missing = Some(error);

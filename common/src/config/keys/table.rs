@@ -359,6 +359,9 @@ pub const KEYS: &[Key] = keys! {
     /// Additional calls that the proxy forwards from administrators to Kubo, such as `name/publish`, `files/*`, or `*`
     /// for all.
     "api.ipfsproxy.allowed_calls", Texts, "[]", Hidden;
+    /// With `pinned`, calls such as `cat` read only what peers of this cluster have. With `any`, the embedded node fetches
+    /// the rest from the IPFS network. `--as-kubo` chooses `any`.
+    "api.ipfsproxy.content", Text, "\"pinned\"", Hidden;
     /// File with the certificate chain in PEM format, relative to the peer's folder. If the file changes, the new
     /// certificate is loaded automatically.
     "api.ipfsproxy.ssl_cert_file", Text, "\"\"", Hidden;

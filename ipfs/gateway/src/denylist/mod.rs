@@ -27,7 +27,7 @@ pub use rules::Rules;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const KEY: &str = "ipfs.gateway.denylists";
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Denylist {
     files: Vec<PathBuf>,
     rules: Arc<RwLock<Arc<Rules>>>,
@@ -67,8 +67,17 @@ impl Denylist {
         refuse_if(rules.blocks_path(namespace, root, &bstr::join("/", path).to_str_lossy()))
     }
 
+    /// The same for a path such as `/ipfs/<cid>/a`.
+    pub fn check_content_path(&self, path: &str) -> Result<()> {
+        let mut segments = path.split('/').filter(|segment| !segment.is_empty());
+        let namespace = if segments.next() == Some("ipns") { Namespace::Ipns } else { Namespace::Ipfs };
+        let root = segments.next().unwrap_or_default();
+        let below: Vec<BString> = segments.map(BString::from).collect();
+        self.check_path(namespace, root, &below).map_err(|failure| Error::new(Code::PermissionDenied, failure.message))
+    }
+
     /// Returns a source that refuses blocked blocks.
-    pub(crate) fn filter(&self, blocks: AnyBlockSource) -> AllowedBlocks {
+    pub fn filter(&self, blocks: AnyBlockSource) -> AllowedBlocks {
         AllowedBlocks { blocks, rules: self.rules.read().clone() }
     }
 

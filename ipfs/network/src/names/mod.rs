@@ -168,6 +168,14 @@ impl Names {
         ))
     }
 
+    /// The path in the record of a key or a domain. It may begin with another name.
+    pub async fn value_of(&self, name: &str) -> Result<String, Failure> {
+        match key_of(name) {
+            Some(key) => Ok(self.record(&key).await?.value.clone()),
+            None => Ok(self.domain(&domain::canonical(name)).await?.0),
+        }
+    }
+
     /// The record of a key.
     pub async fn record_of(&self, name: &str) -> Result<Arc<Record>, Failure> {
         match key_of(name) {
