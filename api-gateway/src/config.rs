@@ -57,6 +57,7 @@ pub struct ProxyConfig {
     pub node: NodeKind,
     /// Whether reading calls fetch from the IPFS network.
     pub fetches: bool,
+    pub waits_for_pins: bool,
     /// Further calls that administrators may send to Kubo, such as `files/write` or `files/*`.
     pub allowed_calls: Vec<String>,
     /// Limits the memory for the content of all responses. This limit cannot be configured.
@@ -185,7 +186,15 @@ fn proxy(file: &File, rest: &HttpConfig, anonymous: Anonymous) -> Result<Option<
     };
     let browsers = browsers(file, &http, rest)?;
     let memory = MemoryLimit::default();
-    Ok(Some(ProxyConfig { browsers, http, node, fetches, allowed_calls, memory }))
+    Ok(Some(ProxyConfig {
+        browsers,
+        http,
+        node,
+        fetches,
+        waits_for_pins: file.bool("api.ipfsproxy.wait_for_pins")?,
+        allowed_calls,
+        memory,
+    }))
 }
 
 #[cfg(test)]

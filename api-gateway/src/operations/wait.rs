@@ -67,7 +67,7 @@ impl Operations {
 
 /// Whether the minimum number of peers has pinned the content. A minimum of -1 stands for all peers. If `statuses` is
 /// empty, the peers are not known yet.
-fn has_enough_copies(pin: &types::Pin, statuses: &[TrackerStatus]) -> bool {
+pub(super) fn has_enough_copies(pin: &types::Pin, statuses: &[TrackerStatus]) -> bool {
     let minimum = pin.options.as_ref().map_or(0, |options| options.replication_factor_min);
     let copies = statuses.iter().filter(|status| **status == TrackerStatus::Pinned).count();
     match usize::try_from(minimum) {

@@ -16,6 +16,7 @@ mod node;
 mod options;
 mod paths;
 mod pin_list;
+mod pin_wait;
 mod pins;
 mod refs;
 mod respond;
@@ -55,6 +56,8 @@ use crate::config::ProxyConfig;
 use crate::operations::Operations;
 
 const PREFIX: &str = "/api/v0/";
+/// Time beyond its timeout in which a call may remove the pin that it could not fetch.
+const TAKING_BACK_TIME: Duration = Duration::from_secs(3);
 
 /// Handles requests to the IPFS proxy. All clones share the same state.
 #[derive(Clone)]
@@ -74,8 +77,8 @@ struct Shared {
 struct Call<'a> {
     operations: &'a Operations,
     config: &'a ProxyConfig,
-    /// The option `timeout`.
-    time_limit: Option<Duration>,
+    /// When the time of the option `timeout` ends.
+    deadline: Option<tokio::time::Instant>,
     user: User,
     /// Limits the memory for the content that this client reads.
     memory: ReaderMemory,
@@ -173,10 +176,11 @@ impl Shared {
         let memory = self.config.memory.reader(CloseConnection::signal_of(&parts.extensions));
         let cids = CidText::of(&query)?;
         let limit = time_limit(&query)?;
+        let deadline = limit.and_then(|limit| tokio::time::Instant::now().checked_add(limit));
         let call = Call {
             operations: &self.operations,
             config: &self.config,
-            time_limit: limit,
+            deadline,
             user,
             memory,
             parts,
@@ -184,7 +188,9 @@ impl Shared {
             cids,
             arguments,
         };
-        respond::within(limit, call.handle(command, body)).await
+        let takes_pin_back = self.config.waits_for_pins && [Command::PinAdd, Command::PinUpdate].contains(&command);
+        let extra = if takes_pin_back { TAKING_BACK_TIME } else { Duration::ZERO };
+        respond::within(limit.map(|limit| limit.saturating_add(extra)), call.handle(command, body)).await
     }
 }
 

@@ -124,7 +124,7 @@ const fn of_command(command: Command) -> &'static [Definition] {
             "sort-size" | "S" Bool WithoutEffect,
         ],
         Command::PinAdd => {
-            options!["name" | "n" Text Obeyed, "recursive" | "r" Bool Obeyed, "progress" Bool WithoutEffect]
+            options!["name" | "n" Text Obeyed, "recursive" | "r" Bool Obeyed, "progress" Bool Obeyed]
         }
         Command::PinLs => options![
             "name" | "n" Text Obeyed, "names" Bool Obeyed, "stream" | "s" Bool Obeyed, "type" | "t" Text Obeyed,

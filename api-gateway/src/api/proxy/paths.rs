@@ -15,7 +15,7 @@ impl Call<'_> {
         let search = Search {
             fetches: self.config.fetches,
             is_offline: self.is_offline()?,
-            has_timeout: self.time_limit.is_some(),
+            has_timeout: self.deadline.is_some(),
         };
         self.operations.path_reader(&self.user, self.memory.clone(), search)
     }

@@ -50,11 +50,12 @@ pub(super) fn kept(query: &Query<'_>) -> Kept {
 }
 
 impl Call<'_> {
-    /// Pins content. As in IPFS Cluster, the response does not wait until the IPFS nodes have fetched it.
+    /// Pins content. The response waits for it only with the setting `wait_for_pins`.
     pub(super) async fn pin_add(&self) -> Result<Answer> {
         let options = pin_options::parse(&self.query, Timestamp::now())?;
         let is_direct = !self.query.flag("recursive", true)? || self.query.get("type") == PinMode::Direct.name();
         let mode = if is_direct { PinMode::Direct } else { options.mode };
+        let mut awaited = Vec::new();
         let mut pins = Vec::new();
         for path in self.arguments()? {
             let cid = self.cid_of(path).await?;
@@ -70,8 +71,19 @@ impl Call<'_> {
                 kept: kept(&self.query),
                 ..PinRequest::new(cid)
             };
-            self.operations.pin(&self.user, request, Vec::new()).await?;
+            if self.config.waits_for_pins {
+                awaited.push(request);
+            } else {
+                self.operations.pin(&self.user, request, Vec::new()).await?;
+            }
             pins.push(self.cids.write(&cid));
+        }
+        if self.config.waits_for_pins {
+            let mut fetching = self.start_fetching(awaited);
+            if self.query.flag("progress", false)? {
+                return respond::lines(fetching.lines(to_go_json(&Pins { pins }).into())).await;
+            }
+            fetching.end().await?;
         }
         Ok(respond::json(&Pins { pins }))
     }
@@ -107,7 +119,12 @@ impl Call<'_> {
         if from != to {
             self.check_offline(&to, PinMode::Recursive).await?;
             let options = PinOptions { pin_update: Some(from), ..PinOptions::default() };
-            self.operations.pin(&self.user, PinRequest { options, ..PinRequest::new(to) }, Vec::new()).await?;
+            let request = PinRequest { options, ..PinRequest::new(to) };
+            if self.config.waits_for_pins {
+                self.start_fetching(vec![request]).end().await?;
+            } else {
+                self.operations.pin(&self.user, request, Vec::new()).await?;
+            }
             if self.query.flag("unpin", true)? {
                 self.operations.unpin_when_replaced(&self.user, &from, &to).await?;
             }

@@ -362,6 +362,8 @@ pub const KEYS: &[Key] = keys! {
     /// With `pinned`, calls such as `cat` read only what peers of this cluster have. With `any`, the embedded node fetches
     /// the rest from the IPFS network. `--as-kubo` chooses `any`.
     "api.ipfsproxy.content", Text, "\"pinned\"", Hidden;
+    /// `pin/add` and `pin/update` answer only when the content is there, as in Kubo. `--as-kubo` turns this on.
+    "api.ipfsproxy.wait_for_pins", Bool, "false", Hidden;
     /// File with the certificate chain in PEM format, relative to the peer's folder. If the file changes, the new
     /// certificate is loaded automatically.
     "api.ipfsproxy.ssl_cert_file", Text, "\"\"", Hidden;
