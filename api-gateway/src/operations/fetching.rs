@@ -1,7 +1,11 @@
 //! Pins as Kubo does: the call ends when the content is there, and one that fails leaves no pin.
 
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::model::pin::PinRequest;
 use pinfold_common::model::requests::{Requests, is_direct};
@@ -30,6 +34,35 @@ pub struct Fetched {
     pub bytes: u64,
 }
 
+/// The pins for which calls to this gateway are waiting. A repeated request does not change a pin, so only this shows that
+/// somebody else counts on it.
+#[derive(Clone, Default)]
+pub(super) struct AwaitedPins(Arc<Mutex<HashMap<Cid, Weak<AwaitedPin>>>>);
+
+#[derive(Default)]
+struct AwaitedPin {
+    /// The requests for the pin, without the waiting calls that have failed.
+    requests: AtomicU64,
+    /// The user and the revision, if a waiting call has created the request. Locked while such a call changes the pin.
+    created: tokio::sync::Mutex<Option<(User, u64)>>,
+}
+
+impl AwaitedPins {
+    pub fn count_request(&self, cid: &Cid) {
+        if let Some(pin) = self.0.lock().get(cid).and_then(Weak::upgrade) {
+            pin.requests.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn join(&self, cid: Cid) -> Arc<AwaitedPin> {
+        let mut all = self.0.lock();
+        all.retain(|_, pin| pin.strong_count() > 0);
+        let pin = all.get(&cid).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(cid, Arc::downgrade(&pin));
+        pin
+    }
+}
+
 /// The copies that a user has asked for.
 struct Copies {
     request: Pin,
@@ -46,13 +79,10 @@ impl Operations {
         deadline: Option<Instant>,
         progress: &watch::Sender<Fetched>,
     ) -> Result<()> {
-        user.require_own(Permission::Pin)?;
+        user.require_role(Permission::Pin)?;
         let cid = request.cid;
-        let before = self.cluster.get(cid.to_bytes(), Consistency::Linearizable).await?.pin;
-        // A client without a name cannot remove only its own request.
-        let is_new =
-            before.is_none_or(|pin| !user.name().is_empty() && Requests::of(&pin).of_owner(user.name()).is_none());
-        let revision = self.pin(user, request, Vec::new()).await?.index;
+        let awaited = self.awaited_pins.join(cid);
+        self.pin_awaited(user, request, &awaited).await?;
 
         let time_left = deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
         let max_silence = if deadline.is_some() { Duration::MAX } else { MAX_SILENCE };
@@ -65,10 +95,23 @@ impl Operations {
         if self.copies_of(user, &cid).await.is_ok_and(|copies| copies.has(TrackerStatus::Pinned)) {
             return Ok(());
         }
-        if is_new && let Err(error) = self.take_back(user, &cid, revision).await {
+        if let Err(error) = self.take_back(&cid, &awaited).await {
             tracing::warn!(%cid, %error, "cannot remove the pin of a call that has failed");
         }
         Err(error.context("pin"))
+    }
+
+    async fn pin_awaited(&self, user: &User, request: PinRequest, awaited: &AwaitedPin) -> Result<()> {
+        let mut created = awaited.created.lock().await;
+        let before = self.cluster.get(request.cid.to_bytes(), Consistency::Linearizable).await?.pin;
+        // A client without a name cannot remove only its own request.
+        let is_new =
+            before.is_none_or(|pin| !user.name().is_empty() && Requests::of(&pin).of_owner(user.name()).is_none());
+        let revision = self.pin(user, request, Vec::new()).await?.index;
+        if is_new {
+            *created = Some((user.clone(), revision));
+        }
+        Ok(())
     }
 
     async fn until_fetched(
@@ -111,12 +154,15 @@ impl Operations {
         Ok(Copies { request, holders })
     }
 
-    /// The pin stays if it has changed, because another call of the same user may have been told that it exists.
-    async fn take_back(&self, user: &User, cid: &Cid, revision: u64) -> Result<()> {
+    /// The pin stays if it has changed or been requested again, because another call may have been told that it exists.
+    async fn take_back(&self, cid: &Cid, awaited: &AwaitedPin) -> Result<()> {
+        let mut created = awaited.created.lock().await;
+        let is_last = awaited.requests.fetch_sub(1, Ordering::Relaxed) == 1;
+        let Some((user, revision)) = created.take_if(|_| is_last) else { return Ok(()) };
         let pin = self.cluster.get(cid.to_bytes(), Consistency::Linearizable).await?.pin;
         if pin.is_some_and(|pin| pin.revision == revision) {
             let owner = (user.is_admin() && !user.name().is_empty()).then(|| user.name().to_owned());
-            self.unpin_with(user, cid, UnpinCall { owner, ..UnpinCall::default() }).await?;
+            self.unpin_with(&user, cid, UnpinCall { owner, ..UnpinCall::default() }).await?;
         }
         Ok(())
     }

@@ -67,6 +67,7 @@ pub struct Operations {
     index: Index,
     accounts: Arc<Accounts>,
     uploads: add::AddContext,
+    awaited_pins: fetching::AwaitedPins,
     /// Settings that must be equal on all peers. New peers get them with their invitation.
     shared_settings: Arc<[KeyValue]>,
     doctor: Doctor,
@@ -85,7 +86,17 @@ impl Operations {
     ) -> Operations {
         let uploads = add::AddContext { accounts: Some(accounts.clone()), ..add::AddContext::new(cluster.clone()) };
         let workers = vec![index.worker.clone()];
-        Operations { uploads, cluster, index, accounts, shared_settings, doctor, workers, webhook: None }
+        Operations {
+            uploads,
+            awaited_pins: Default::default(),
+            cluster,
+            index,
+            accounts,
+            shared_settings,
+            doctor,
+            workers,
+            webhook: None,
+        }
     }
 
     pub fn with_webhook(self, webhook: Option<Webhook>) -> Operations {
