@@ -20,6 +20,7 @@ mod reader;
 mod sources;
 mod task_stream;
 mod types;
+mod unpinned;
 mod upkeep;
 mod uploads;
 
@@ -62,7 +63,9 @@ pub use config::EmbeddedConfig;
 pub use error::{NodeError, Result};
 pub use gc::Goal;
 pub use ipfs_blockstore::PinState;
-pub use ipfs_blockstore::store::{Finished, Holding, Neighbours, Reader, Remainder, Rescued, ReservedUpload};
+pub use ipfs_blockstore::store::{
+    Finished, Holding, KeptUpload, Neighbours, Reader, Remainder, Rescued, ReservedUpload, Unpinned,
+};
 pub use reader::{Caching, NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use ipfs_blockstore::store::{Finished, Holding, ReservedUpload};
+use ipfs_blockstore::store::{Finished, Holding, ReservedUpload, Unpinned};
 use ipfs_blockstore::store::{Holders, Presence, QUICK_LINKS, TempPin};
 use ipfs_unixfs::{MAX_UPLOAD_ROOTS, codec};
 use ipfs_unixfs::{Verified, inline_data, stored_links};
@@ -117,6 +117,16 @@ impl Upload {
     /// Returns the roots of what this upload holds, in the form of the `known` CIDs if they are among them.
     pub async fn tops(&self, known: &[Cid]) -> Result<Vec<Cid>> {
         Ok(self.node.0.store.tops(&self.temp_pin, known, MAX_UPLOAD_ROOTS as u32).await?)
+    }
+
+    /// Says that no pin will follow.
+    pub fn set_unpinned(&self) {
+        self.temp_pin.set_unpinned();
+    }
+
+    /// Keeps the blocks until they are [released](EmbeddedNode::release_unpinned).
+    pub async fn keep(self, upload: Unpinned) -> Result<()> {
+        Ok(self.node.0.store.keep_unpinned(self.temp_pin, upload).await?)
     }
 
     /// Lets an upload that cannot be continued hold its blocks until they are pinned, or for an hour.

@@ -20,6 +20,7 @@ mod space;
 mod temp_pins;
 #[cfg(test)]
 mod tests;
+mod unpinned;
 mod uploads;
 
 use std::collections::HashSet;
@@ -50,6 +51,7 @@ pub use self::scrub::{ScrubState, ScrubStep};
 pub use self::space::Usage;
 pub use self::temp_pins::TempPin;
 pub use self::temp_pins::{Finished, Holding};
+pub use self::unpinned::{KeptUpload, Unpinned, UnpinnedSums};
 pub use self::uploads::ReservedUpload;
 use crate::cache::Cache;
 use crate::database::{self, Database};
@@ -103,6 +105,8 @@ struct Shared {
     reclaiming: space::Reclaiming,
     temp_pins: Arc<Mutex<temp_pins::Table>>,
     uploads: Mutex<uploads::Uploads>,
+    unpinned: Mutex<UnpinnedSums>,
+    unpinned_turn: tokio::sync::Mutex<()>,
     /// Limits the memory of the blocks that are queued or being written.
     queue_space: Arc<Semaphore>,
     /// Signals that a transaction has left changes that are not passed on yet.
@@ -223,6 +227,8 @@ impl Shared {
             reclaiming: space::Reclaiming::default(),
             temp_pins: Arc::default(),
             uploads: Mutex::default(),
+            unpinned: Mutex::default(),
+            unpinned_turn: tokio::sync::Mutex::default(),
             queue_space: Arc::new(Semaphore::new(put::QUEUED_BYTES)),
             unsettled: Notify::new(),
             found_damage: Arc::default(),
@@ -239,6 +245,7 @@ impl Shared {
         let mut connection = self.database.writer.acquire().await?;
         self.load_temp_pins(&mut connection).await?;
         self.load_uploads(&mut connection).await?;
+        self.load_unpinned(&mut connection).await?;
         self.load_adoption(&mut connection).await?;
         self.load_totals(&mut connection).await
     }

@@ -116,7 +116,8 @@ impl Store {
             if self.shared.is_out_of_space() {
                 self.tidy_uploads().await?;
             }
-            self.shared.wait_for_space().await;
+            let is_for_pin = !matches!(&origin, Origin::Upload(temp_pin) if temp_pin.is_unpinned());
+            self.shared.wait_for_space(is_for_pin).await;
         }
 
         let store = self.clone();

@@ -43,6 +43,8 @@ pub(super) struct Reclaiming {
     is_needed: Notify,
     /// The space that waiting blocks need.
     wanted_bytes: AtomicU64,
+    /// Whether blocks of a pin have been waiting since [`Store::lack_of_pins`] was last called.
+    has_waiting_pin: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +55,7 @@ pub struct Usage {
     pub max_bytes: u64,
     /// The part of `bytes` that no pin and no temporary pin needs.
     pub garbage_bytes: u64,
-    /// The garbage that goes by itself when its space is needed.
+    /// The garbage and the uploads without a pin, if they go by themselves when pins need their space.
     pub reclaimable_bytes: u64,
     /// `None` if the file system cannot be queried. The cache counts as free space.
     pub disk: Option<Disk>,
@@ -88,6 +90,15 @@ impl Store {
     pub fn shortage(&self) -> u64 {
         self.shared.shortage(&self.usage())
     }
+
+    /// The space that waiting blocks of pins would lack even if all garbage were gone.
+    pub fn lack_of_pins(&self) -> u64 {
+        if !self.shared.reclaiming.has_waiting_pin.swap(false, Ordering::Relaxed) {
+            return 0;
+        }
+        let usage = self.usage();
+        self.shared.queued_bytes().saturating_sub(usage.free_bytes().saturating_add(usage.garbage_bytes))
+    }
 }
 
 impl Shared {
@@ -109,7 +120,8 @@ impl Shared {
         });
 
         let garbage_bytes = if adoption.is_some() { 0 } else { totals.garbage_bytes };
-        let reclaimable_bytes = if self.reclaiming.is_enabled.load(Ordering::Relaxed) { garbage_bytes } else { 0 };
+        let dispensable = (garbage_bytes + self.unpinned.lock().bytes).min(bytes);
+        let reclaimable_bytes = if self.reclaiming.is_enabled.load(Ordering::Relaxed) { dispensable } else { 0 };
         Usage { blocks, bytes, max_bytes, garbage_bytes, reclaimable_bytes, disk }
     }
 
@@ -137,14 +149,16 @@ impl Shared {
     }
 
     /// Waits until the queued blocks fit, as long as a collection can free space for them.
-    pub(super) async fn wait_for_space(&self) {
+    pub(super) async fn wait_for_space(&self, is_for_pin: bool) {
         let deadline = Instant::now() + RECLAIM_DEADLINE;
         loop {
             let queued = self.queued_bytes();
             let usage = self.usage();
-            let has_to_wait = usage.reclaimable_bytes > 0 && usage.free_bytes() < queued && Instant::now() < deadline;
+            let can_reclaim = usage.reclaimable_bytes > 0 && (is_for_pin || usage.garbage_bytes > 0);
+            let has_to_wait = can_reclaim && usage.free_bytes() < queued && Instant::now() < deadline;
             self.reclaiming.wanted_bytes.store(if has_to_wait { queued } else { 0 }, Ordering::Relaxed);
-            if usage.reclaimable_bytes > 0 && self.shortage(&usage) > 0 {
+            self.reclaiming.has_waiting_pin.fetch_or(has_to_wait && is_for_pin, Ordering::Relaxed);
+            if can_reclaim && self.shortage(&usage) > 0 {
                 self.reclaiming.is_needed.notify_one();
             }
             if !has_to_wait {

@@ -70,6 +70,7 @@ impl Table {
 pub struct TempPin {
     pub(super) id: i64,
     holds_only_own: AtomicBool,
+    is_unpinned: AtomicBool,
     table: Arc<Mutex<Table>>,
 }
 
@@ -88,6 +89,20 @@ pub enum Holding {
 pub struct Finished(i64);
 
 impl TempPin {
+    fn new(id: i64, shared: &Shared) -> Arc<TempPin> {
+        let table = shared.temp_pins.clone();
+        Arc::new(TempPin { id, holds_only_own: AtomicBool::new(false), is_unpinned: AtomicBool::new(false), table })
+    }
+
+    /// Says that no pin will follow, so that its blocks do not displace other uploads without a pin.
+    pub fn set_unpinned(&self) {
+        self.is_unpinned.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_unpinned(&self) -> bool {
+        self.is_unpinned.load(Ordering::Relaxed)
+    }
+
     /// Applies to the blocks that are stored from now on.
     pub fn set_holding(&self, holding: Holding) {
         self.holds_only_own.store(holding == Holding::OwnBlocks, Ordering::Relaxed);
@@ -120,7 +135,7 @@ impl Store {
         table.last_id += 1;
         let id = table.last_id;
         table.running.insert(id);
-        Arc::new(TempPin { id, holds_only_own: AtomicBool::new(false), table: self.shared.temp_pins.clone() })
+        TempPin::new(id, &self.shared)
     }
 
     /// A temporary pin for the roots that a collection keeps. These are named only once, so it also takes over what
@@ -286,11 +301,7 @@ impl Shared {
                 id = table.last_id;
             }
             table.running.insert(id);
-            temp_pins.push(Arc::new(TempPin {
-                id,
-                holds_only_own: AtomicBool::new(false),
-                table: self.temp_pins.clone(),
-            }));
+            temp_pins.push(TempPin::new(id, self));
         }
         table.finished.retain(|(id, _)| with_links.contains(id));
         temp_pins
