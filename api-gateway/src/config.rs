@@ -58,6 +58,7 @@ pub struct ProxyConfig {
     /// Whether reading calls fetch from the IPFS network.
     pub fetches: bool,
     pub waits_for_pins: bool,
+    pub keeps_unpinned: bool,
     /// Further calls that administrators may send to Kubo, such as `files/write` or `files/*`.
     pub allowed_calls: Vec<String>,
     /// Limits the memory for the content of all responses. This limit cannot be configured.
@@ -192,6 +193,7 @@ fn proxy(file: &File, rest: &HttpConfig, anonymous: Anonymous) -> Result<Option<
         node,
         fetches,
         waits_for_pins: file.bool("api.ipfsproxy.wait_for_pins")?,
+        keeps_unpinned: file.bool("api.ipfsproxy.keep_unpinned")?,
         allowed_calls,
         memory,
     }))

@@ -27,6 +27,7 @@ use crate::reservations::Reservations;
 use crate::tracker::plan::item::{HoldReason, Item, Operation};
 use crate::tracker::store::Store;
 use crate::tracker::{PAGE, Tracker};
+use crate::unpinned::Keeper;
 
 /// Interval at which leases are ended.
 const TIDY_INTERVAL: Duration = Duration::from_secs(10);
@@ -75,12 +76,24 @@ impl Collector {
         self.check_reservations().await;
         let first = self.keep_for_operator().await?;
         let Some(node) = self.tracker.node.embedded() else { return Ok(self.tracker.node.gc(first.roots)) };
+        // On a full disk, the collection must free some space first.
+        if let Err(error) = self.release_unpinned(u64::MAX).await {
+            tracing::warn!(%error, "cannot release the uploads without a pin; run the collection again");
+        }
         let collector = self.clone();
         let keeps = keeps(move || {
             let collector = collector.clone();
             async move { collector.keep_for_operator().await }
         });
         Ok(node.collect(keeps, Goal::Everything))
+    }
+
+    /// Lets the oldest uploads without a pin become garbage, until they have this size.
+    pub async fn release_unpinned(&self, bytes: u64) -> Result<()> {
+        match Keeper::new(&self.tracker, &self.leases) {
+            Some(keeper) => keeper.release_oldest(bytes, None).await,
+            None => Ok(()),
+        }
     }
 
     /// Uses the latest pinset that is available. Fails only if the tracker has not read a restored or imported one yet.

@@ -54,6 +54,7 @@ mod swarm;
 pub mod take_over;
 mod tracker;
 mod trigger;
+mod unpinned;
 mod upload;
 
 use std::os::fd::AsFd as _;

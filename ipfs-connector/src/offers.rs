@@ -17,10 +17,12 @@ use pinfold_proto::types::Pin;
 use prost::Message as _;
 
 use crate::error::{ConnectorError, Result};
+use crate::leases::Lease;
 use crate::tracker::plan::item::{Assignment, Item};
 use crate::tracker::{PAGE, Tracker};
 
 const MAX_OFFERED: usize = 4096;
+const MAX_CHECKED_ROOTS: usize = 4096;
 
 pub async fn answer(tracker: &Tracker, offer: OfferCall) -> Result<OfferReply> {
     if offer.blocks.len() + offer.subtrees.len() > MAX_OFFERED {
@@ -61,18 +63,47 @@ pub async fn begin(node: &EmbeddedNode, key: &[u8], terms: &UploadTerms) -> crat
     node.upload(key, Some(terms.reservation).filter(|id| *id != 0), holding).await
 }
 
-/// Returns for each block whether a finished pin of this user holds it. A lease names a block as raw data if it must not
-/// keep what the block links to.
-pub async fn are_pinned_by(tracker: &Tracker, node: &EmbeddedNode, cids: &[Cid], user: &str) -> Result<Vec<bool>> {
-    let readings = |cid: &Cid| match cid.codec() {
+/// The CIDs that the root of an upload may stand for. An upload names a block as raw data if it must not keep what the block
+/// links to.
+pub fn readings(cid: &Cid) -> [Cid; 4] {
+    match cid.codec() {
         codec::RAW => {
             [codec::RAW, codec::DAG_PB, codec::DAG_CBOR, codec::DAG_JSON].map(|read| Cid::new_v1(read, *cid.hash()))
         }
         _ => [*cid; 4],
-    };
+    }
+}
+
+/// Returns for each root of an upload whether a finished pin of this user holds it. `None` stands for all users.
+pub async fn are_pinned_by(
+    tracker: &Tracker,
+    node: &EmbeddedNode,
+    cids: &[Cid],
+    user: Option<&str>,
+) -> Result<Vec<bool>> {
     let holders = node.holders(&cids.iter().flat_map(readings).collect::<Vec<_>>()).await?;
-    let pins = select(tracker, holders.pins(), |item| belongs_to(item, Some(user))).await?;
+    let pins = select(tracker, holders.pins(), |item| belongs_to(item, user)).await?;
     Ok(holders.held_by(&pins, None).chunks(4).map(|are_held| are_held.contains(&true)).collect())
+}
+
+/// Returns the leases whose roots [`are_pinned_by`] a user. Checks only the last ones if there are many.
+pub async fn pinned_leases(
+    tracker: &Tracker,
+    node: &EmbeddedNode,
+    leases: Vec<Lease>,
+    user: Option<&str>,
+) -> Result<Vec<Lease>> {
+    let mut roots = Vec::new();
+    let mut checked = Vec::new();
+    for lease in leases.into_iter().rev() {
+        if roots.len() + lease.roots.len() <= MAX_CHECKED_ROOTS {
+            lease.roots.iter().try_for_each(|root| cid_from_bytes(root).map(|cid| roots.push(cid)))?;
+            checked.push(lease);
+        }
+    }
+    let mut are_pinned = are_pinned_by(tracker, node, &roots, user).await?.into_iter();
+    checked.retain(|lease| are_pinned.by_ref().take(lease.roots.len()).filter(|is_pinned| !is_pinned).count() == 0);
+    Ok(checked)
 }
 
 async fn vouch(upload: &Upload, blocks: &[Cid], positions: Vec<usize>, reply: &mut OfferReply) -> Result<()> {
@@ -85,7 +116,7 @@ async fn vouch(upload: &Upload, blocks: &[Cid], positions: Vec<usize>, reply: &m
 
 /// Whether the pin is in the pinset, and the user or one of its names has asked for all of its content. `None` stands for
 /// an administrator.
-fn belongs_to(item: &Item, user: Option<&str>) -> bool {
+pub fn belongs_to(item: &Item, user: Option<&str>) -> bool {
     let is_owner = |user| Pin::decode(item.pin.as_slice()).is_ok_and(|pin| has_recursive_request(&pin, user));
     item.assignment != Assignment::Removed && user.is_none_or(is_owner)
 }

@@ -56,6 +56,12 @@ impl Reclaimer {
 
     async fn collect_if_due(&self, retention: Duration) -> Result<()> {
         self.replaced_at().await?;
+        let lack = self.node.lack_of_pins();
+        if lack > 0 && self.node.unpinned_sums().uploads > 0 {
+            self.check_safe(retention).await?;
+            tracing::warn!(bytes = lack, "pins need space, so the oldest uploads without a pin are deleted");
+            self.collector.release_unpinned(lack).await?;
+        }
         let is_due = self.node.is_collection_due().await?;
         // Garbage counts as free space only while it can be collected.
         if is_due || self.node.garbage_bytes() > 0 {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipfs_node::{Unpinned, Upload};
 use parking_lot::Mutex;
-use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::{Cid, Error, PeerId};
 use pinfold_proto::consensus::space_client::SpaceClient;
@@ -18,12 +18,11 @@ use crate::error::Result;
 use crate::leases::{Charge, Lease, Leases};
 use crate::offers;
 use crate::tracker::Tracker;
+use crate::unpinned::Keeper;
 
 /// An upload waits for the election of a leader, but the regular check does not.
 const GROW_DEADLINE: Duration = Duration::from_secs(20);
 const CHECK_DEADLINE: Duration = Duration::from_secs(3);
-/// Maximum number of the roots of one user for which one check looks for pins.
-const MAX_CHECKED_ROOTS: usize = 4096;
 
 /// All clones share their state.
 #[derive(Clone)]
@@ -62,9 +61,22 @@ impl Reservations {
         Ok(self.leases.add(id, roots.iter().map(Cid::to_bytes).collect(), Some(charge)).await?)
     }
 
-    async fn admit(&self, lease: u64, charge: &Charge, upload: u64) -> Result<Admission<'_>> {
-        let Charge { user, bytes } = charge;
+    /// Like [`lease`](Reservations::lease), for blocks that the embedded node keeps without a time limit.
+    pub async fn keep(&self, blocks: Upload, charge: Charge, upload: u64) -> Result<()> {
         let mut allowed = self.allowed.lock().await;
+        self.make_room(&mut allowed, &charge, upload).await?;
+        Ok(blocks.keep(Unpinned { user: charge.user, is_charged: true, bytes: charge.bytes }).await?)
+    }
+
+    async fn admit(&self, lease: u64, charge: &Charge, upload: u64) -> Result<Admission<'_>> {
+        let mut allowed = self.allowed.lock().await;
+        self.make_room(&mut allowed, charge, upload).await?;
+        self.admitted.lock().insert(lease, charge.clone());
+        Ok(Admission { reservations: self, lease })
+    }
+
+    async fn make_room(&self, allowed: &mut BTreeMap<String, u64>, charge: &Charge, upload: u64) -> Result<()> {
+        let Charge { user, bytes } = charge;
         let allowed = allowed.entry(user.clone()).or_default();
         // The first answer may say that the earlier blocks have been cancelled.
         for _ in 0..2 {
@@ -77,27 +89,36 @@ impl Reservations {
         if self.used(user) + bytes > *allowed {
             return Err(Error::unavailable("the reservation for the blocks has been cancelled; try again").into());
         }
-        self.admitted.lock().insert(lease, charge.clone());
-        Ok(Admission { reservations: self, lease })
+        Ok(())
+    }
+
+    /// What the embedded node keeps for each user without a time limit.
+    fn kept(&self) -> BTreeMap<String, u64> {
+        self.tracker.node.embedded().map(|node| node.unpinned_sums().charged).unwrap_or_default()
     }
 
     fn used(&self, user: &str) -> u64 {
         let admitted = self.admitted.lock();
         let is_open = |(id, charge): &(&u64, &Charge)| charge.user == user && !self.leases.has(**id);
-        self.leases.charged_to(user) + admitted.iter().filter(is_open).map(|(_, charge)| charge.bytes).sum::<u64>()
+        let open: u64 = admitted.iter().filter(is_open).map(|(_, charge)| charge.bytes).sum();
+        self.leases.charged_to(user) + open + self.kept().get(user).unwrap_or(&0)
     }
 
     fn call(&self, user: &str) -> ReserveBlocksCall {
         ReserveBlocksCall { user: user.to_owned(), peer_id: self.own.to_bytes(), ..ReserveBlocksCall::default() }
     }
 
-    /// Returns how much is allowed, after ending the oldest leases beyond that.
+    /// Returns how much is allowed, after giving up the oldest blocks beyond that.
     async fn reserve(&self, request: ReserveBlocksCall, deadline: Duration) -> Result<u64> {
         let user = request.user.clone();
         let mut space = SpaceClient::new(self.consensus.clone());
         let ReserveReply { allowed_bytes, .. } =
             call("check the quota", deadline, space.reserve_blocks(request)).await?;
 
+        let keeper = Keeper::new(&self.tracker, &self.leases).filter(|_| self.used(&user) > allowed_bytes);
+        if let Some(keeper) = &keeper {
+            keeper.release_pinned(Some(&user)).await?;
+        }
         let mut excess = self.used(&user).saturating_sub(allowed_bytes);
         if excess > 0 {
             let mut unpaid = self.leases_of(&user);
@@ -107,6 +128,9 @@ impl Reservations {
                 is_unpaid
             });
             self.end(unpaid).await;
+        }
+        if let Some(keeper) = &keeper {
+            keeper.release_oldest(excess, Some(&user)).await?;
         }
         Ok(allowed_bytes)
     }
@@ -128,6 +152,7 @@ impl Reservations {
         self.end_unpaid_uploads().await?;
         let mut users = self.leases.charged();
         users.retain(|_, bytes| *bytes > 0);
+        users.extend(self.kept().into_iter().filter(|(_, bytes)| *bytes > 0));
         users.extend(self.allowed.lock().await.clone());
         for user in users.into_keys() {
             self.end_pinned(&user).await?;
@@ -144,19 +169,7 @@ impl Reservations {
     /// Blocks are usually stored without a pin in order to pin them later, and must not count twice.
     async fn end_pinned(&self, user: &str) -> Result<()> {
         let Some(node) = self.tracker.node.embedded() else { return Ok(()) };
-        let mut leases = self.leases_of(user);
-        leases.reverse();
-        let mut roots = Vec::new();
-        let mut checked = Vec::new();
-        for lease in leases {
-            if roots.len() + lease.roots.len() <= MAX_CHECKED_ROOTS {
-                lease.roots.iter().try_for_each(|root| cid_from_bytes(root).map(|cid| roots.push(cid)))?;
-                checked.push(lease);
-            }
-        }
-        let mut are_pinned = offers::are_pinned_by(&self.tracker, node, &roots, user).await?.into_iter();
-        checked.retain(|lease| are_pinned.by_ref().take(lease.roots.len()).filter(|is_pinned| !is_pinned).count() == 0);
-        self.end(checked).await;
+        self.end(offers::pinned_leases(&self.tracker, node, self.leases_of(user), Some(user)).await?).await;
         Ok(())
     }
 

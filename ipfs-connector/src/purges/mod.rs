@@ -206,6 +206,7 @@ impl Purger {
         let mut left_hashes: HashSet<_> = purges.iter().map(|purge| *purge.root.hash()).collect();
         purges.sort_by(|one, other| (&one.user, one.index).cmp(&(&other.user, other.index)));
         for of_user in purges.chunk_by(|one, other| one.user == other.user) {
+            self.node.release_unpinned_within(&roots_of(of_user), of_user[0].user.as_deref()).await?;
             let spared = self.spared(of_user, index).await?;
             for (group, spared) in groups(of_user, &spared) {
                 let goal = self.goal(group, spared).await?;

@@ -89,6 +89,7 @@ impl Call<'_> {
             },
             only_hash: query.flag("only-hash", false)?,
             no_pin: !query.flag("pin", true)?,
+            keeps_unpinned: self.config.keeps_unpinned,
             pin: PinOptions { pin_update: None, name, ..options.pin },
             kept: kept(query),
             placing: Placing { user_allocations: options.user_allocations, ..Placing::default() },

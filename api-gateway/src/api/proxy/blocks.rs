@@ -93,6 +93,7 @@ impl Call<'_> {
         let no_pin = !self.query.flag("pin", false)?;
         let mut params = AddParams {
             no_pin,
+            keeps_unpinned: self.config.keeps_unpinned,
             placing: Placing { local: no_pin, ..Placing::default() },
             kept: all_kept(),
             ..AddParams::default()

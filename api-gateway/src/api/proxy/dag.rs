@@ -132,6 +132,7 @@ impl Call<'_> {
         let params = AddParams {
             format: Format::Car,
             no_pin: !is_pinned,
+            keeps_unpinned: self.config.keeps_unpinned,
             without_roots: WithoutRoots::PinNothing,
             kept: all_kept(),
             ..AddParams::default()

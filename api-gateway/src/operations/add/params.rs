@@ -50,6 +50,8 @@ pub struct AddParams {
     pub only_hash: bool,
     pub without_roots: WithoutRoots,
     pub no_pin: bool,
+    /// Whether content that gets no pin stays until a garbage collection is requested, or pins need its space.
+    pub keeps_unpinned: bool,
     pub format: Format,
     /// Options of the pin. `pin_update` is ignored, and the mode is always recursive.
     pub pin: PinOptions,

@@ -195,8 +195,12 @@ impl<'a> Upload<'a> {
         }
         let terms = self.terms(&placement, earlier);
         let reservation = Reservation::new(self.context.target.clone(), self.context.unreserved.clone(), terms);
-        let first =
-            PutBlocks { upload: self.key.clone(), terms: reservation.terms_for_peers(), ..PutBlocks::default() };
+        let first = PutBlocks {
+            upload: self.key.clone(),
+            terms: reservation.terms_for_peers(),
+            is_unpinned: self.no_pin,
+            ..PutBlocks::default()
+        };
         let sink = Sink::open(
             self.context,
             &placement.destinations,
@@ -349,7 +353,9 @@ impl<'a> Upload<'a> {
             Dag::ToBeChecked if has_quota => Ending::Measure,
             Dag::ToBeChecked => Ending::Check,
         };
-        let last = PutBlocks { ending: ending.into(), is_unpinned: self.no_pin && has_quota, ..PutBlocks::default() };
+        let user = requester.as_ref().map_or("", |owner| payer(&owner.user));
+        let kept_for = (self.no_pin && self.params.keeps_unpinned).then(|| user.to_owned());
+        let last = PutBlocks { ending: ending.into(), is_unpinned: self.no_pin, kept_for, ..PutBlocks::default() };
         let stored = sink.finish(&[&roots[..], &[root]].concat(), last).await;
         if stored.as_ref().is_err_and(|error| matches!(error.code, Code::StorageFull | Code::OverQuota)) {
             self.discard().await;

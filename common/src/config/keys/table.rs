@@ -364,6 +364,9 @@ pub const KEYS: &[Key] = keys! {
     "api.ipfsproxy.content", Text, "\"pinned\"", Hidden;
     /// `pin/add` and `pin/update` answer only when the content is there, as in Kubo. `--as-kubo` turns this on.
     "api.ipfsproxy.wait_for_pins", Bool, "false", Hidden;
+    /// Embedded nodes keep what is added here without a pin until `repo/gc`, or until pins need its space. `--as-kubo` turns
+    /// this on.
+    "api.ipfsproxy.keep_unpinned", Bool, "false", Hidden;
     /// File with the certificate chain in PEM format, relative to the peer's folder. If the file changes, the new
     /// certificate is loaded automatically.
     "api.ipfsproxy.ssl_cert_file", Text, "\"\"", Hidden;
