@@ -27,7 +27,7 @@ use crate::reservations::Reservations;
 use crate::tracker::plan::item::{HoldReason, Item, Operation};
 use crate::tracker::store::Store;
 use crate::tracker::{PAGE, Tracker};
-use crate::unpinned::Keeper;
+use crate::unpinned::{Keeper, Review};
 
 /// Interval at which leases are ended.
 const TIDY_INTERVAL: Duration = Duration::from_secs(10);
@@ -65,6 +65,7 @@ pub struct Collector {
     pub tracker: Tracker,
     pub leases: Leases,
     pub reservations: Reservations,
+    pub unpinned: Review,
     pub channels: Channels,
     /// Address (host:port) of this peer's consensus-svc.
     pub consensus: String,

@@ -303,6 +303,7 @@ async fn run_with(
     let reservations = reservations::Reservations::new(tracker.clone(), leases.clone(), consensus.clone(), own);
     let collector = collection::Collector {
         reservations: reservations.clone(),
+        unpinned: unpinned::Review::new(tracker.clone(), leases.clone()),
         tracker: tracker.clone(),
         leases: leases.clone(),
         channels: channels.clone(),
@@ -453,6 +454,7 @@ fn maintain(
     data_folder: Option<DataFolder>,
     shutdown: Shutdown,
 ) -> impl Future<Output = ()> {
+    let review = collector.unpinned.clone();
     let start = collector.tracker.store.cursor();
     let purger =
         purges::Purger { node: node.clone(), collector: collector.clone(), file: folder.join(purges::FILE), start };
@@ -465,8 +467,9 @@ fn maintain(
                 data_folder.watch(&node).await;
             }
         };
-        let work =
-            async { tokio::join!(worker.supervise(|| reclaimer.run()), worker.supervise(|| purger.run()), watching) };
+        let reclaiming = worker.supervise(|| reclaimer.run());
+        let purging = worker.supervise(|| purger.run());
+        let work = async { tokio::join!(reclaiming, purging, review.run(&node), watching) };
         shutdown.race(work).await;
     }
 }

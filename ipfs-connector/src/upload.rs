@@ -154,6 +154,9 @@ impl Uploads {
                 self.leases.end(vec![lease]).await;
             } else {
                 self.leases.set_upload(lease, kept.finish());
+                if received.lock().is_unpinned {
+                    self.leases.set_unpinned_bytes(lease, report.bytes);
+                }
             }
             return Ok((report, verdict));
         };
@@ -173,6 +176,7 @@ impl Uploads {
         self.reservations.lease(charged, &tops, charge, terms.reservation).await?;
         self.leases.end(vec![lease]).await;
         self.leases.set_upload(charged, kept.finish());
+        self.leases.set_unpinned_bytes(charged, report.bytes);
         Ok((report, verdict))
     }
 

@@ -40,6 +40,8 @@ pub struct Lease {
     pub charge: Option<Charge>,
     /// What holds the blocks in an embedded node, until the process ends.
     pub upload: Option<Finished>,
+    /// For an upload without a pin, until the process ends: its size, or 0 if it has got a pin later.
+    pub unpinned_bytes: Option<u64>,
     /// Whether it is a file of 0.4.0.
     has_file: bool,
 }
@@ -60,6 +62,7 @@ impl Lease {
             pinned_at: None,
             charge,
             upload: None,
+            unpinned_bytes: None,
             has_file: false,
         }
     }
@@ -163,6 +166,12 @@ impl Leases {
     pub fn set_upload(&self, id: u64, upload: Finished) {
         if let Some(lease) = self.table.lock().leases.get_mut(&id) {
             lease.upload = Some(upload);
+        }
+    }
+
+    pub fn set_unpinned_bytes(&self, id: u64, bytes: u64) {
+        if let Some(lease) = self.table.lock().leases.get_mut(&id) {
+            lease.unpinned_bytes = Some(bytes);
         }
     }
 

@@ -1,6 +1,8 @@
 //! Decides when the embedded node gives up the uploads that it keeps without a pin: when their user has pinned them, on
 //! request, and when pins or a quota need their space.
 
+mod review;
+
 use std::collections::{BTreeMap, HashMap};
 
 use ipfs_node::{EmbeddedNode, KeptUpload};
@@ -9,6 +11,7 @@ use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Pin;
 use prost::Message as _;
 
+pub use self::review::Review;
 use crate::error::Result;
 use crate::leases::Leases;
 use crate::offers;
@@ -51,7 +54,7 @@ impl<'a> Keeper<'a> {
     async fn lease_awaited(&self, uploads: &[KeptUpload]) -> Result<()> {
         let pins = self.pins_of(uploads).await?.into_values().flatten();
         let awaited = pins.filter(|item| !item.is_complete() && !is_stored(item));
-        let roots = CidBytes::into_list(awaited.map(|item| item.cid).collect());
+        let roots = CidBytes::into_list(awaited.map(|item| item.cid));
         if !roots.is_empty() {
             self.leases.add(self.leases.new_id(), roots, None).await?;
         }

@@ -1,11 +1,13 @@
 //! Finds problems in the settings of this peer's IPFS node. Contains only pure functions.
 
+use std::time::Duration;
+
 use pinfold_common::model::content_backups::new_disk_command;
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::connector::{GcMode, NodeSettingsReply};
 
-use crate::finding::{Finding, Severity, list};
+use crate::finding::{Finding, Severity, in_words, list};
 
 /// Kubo's storage limit is reported as too low if the free disk space exceeds the space left below the limit by this
 /// factor.
@@ -21,6 +23,7 @@ pub fn settings(name: &str, node: &NodeSettingsReply, members: u64, now: i64) ->
         remains(name, node),
         garbage_collection(name, node),
         manual_collection(name, node),
+        unpinned(name, node),
         storage(name, node),
         connections(name, node, members),
     ]
@@ -103,6 +106,28 @@ fn manual_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
         ),
         "Set ipfs.embedded.collect_automatically to true, and restart the peer. Removed content then goes after 7 days.",
     ).with_command("ctl config set ipfs.embedded.collect_automatically true"))
+}
+
+fn unpinned(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
+    let content = node.unpinned.filter(|content| content.kept_bytes + content.expiring_bytes > 0)?;
+    let when = match content.seconds_left {
+        None => "It goes when somebody runs `ctl ipfs gc`.".to_owned(),
+        Some(_) if content.expiring_bytes == 0 => {
+            "It goes when somebody runs `ctl ipfs gc`, or when pins need the space.".to_owned()
+        }
+        Some(seconds) => format!(
+            "Its oldest part goes in {}, or earlier if pins need the space.",
+            in_words(Duration::from_secs(seconds))
+        ),
+    };
+    let size = size_text(content.kept_bytes + content.expiring_bytes);
+    Some(Finding::new(
+        Severity::Advice,
+        "unpinned",
+        format!("{name} has {size} that was uploaded without a pin. {when}"),
+        "Such content is neither repaired nor backed up.",
+        "If you need it, pin its root with `ctl pin add`.",
+    ))
 }
 
 fn storage(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
