@@ -11,6 +11,7 @@ mod fetching;
 mod health;
 mod invitation;
 mod ipfs_path;
+mod keys;
 mod maintenance;
 mod named;
 mod names;

@@ -79,13 +79,17 @@ impl Operations {
         allowed
     }
 
+    pub(super) async fn check_may_remove(&self, user: &User, name: &str) -> Result<()> {
+        let may_end = |user: &User, name: &Name| may_end_key(user, name).and_then(|()| may_end_domains(user, name));
+        self.check_may_end(user, name, "remove a name", may_end).await
+    }
+
     pub async fn remove_name(&self, user: &User, name: &str) -> Result<()> {
         names::check_name(name)?;
         if user.viewer().tenant().is_some() {
             self.name(user, name).await?;
         }
-        let may_end = |user: &User, name: &Name| may_end_key(user, name).and_then(|()| may_end_domains(user, name));
-        self.check_may_end(user, name, "remove a name", may_end).await?;
+        self.check_may_remove(user, name).await?;
         self.change_name(user, "remove a name", name.to_owned(), Change::Remove(name.to_owned())).await?;
         Ok(())
     }

@@ -69,6 +69,8 @@ fn in_effect(name: &Name, with_key: bool, facts: &Facts) -> Name {
 /// The minor wire version that all members need for the change of a user.
 fn needed_version(change: &Change) -> u32 {
     let is_new = match change {
+        Change::Configure(configure) if configure.key_name.is_some() => return versions::KEY_NAMES,
+        Change::Restore(name) if !name.key_name.is_empty() => return versions::KEY_NAMES,
         Change::Publish(publish) => {
             let makes_site = publish.settings.as_ref().is_some_and(|settings| settings.site());
             makes_site || publish.preview || !publish.message.is_empty()

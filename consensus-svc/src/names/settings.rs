@@ -76,6 +76,9 @@ pub fn configure(
     name.domains.sort();
     name.domains.dedup();
 
+    if let Some(key_name) = &request.key_name {
+        set_key_name(name, key_name, others)?;
+    }
     if let Some(key) = &request.key {
         if name.following.is_some() {
             return Err(Error::rejected(format!("{} follows another name, so it has no key", name.name)));
@@ -100,6 +103,16 @@ pub fn configure(
         name.mirroring.as_mut().ok_or(no_mirror)?.approved.clone_from(&request.approve_list);
     }
     check(name, others)
+}
+
+fn set_key_name(name: &mut Name, key_name: &str, all: &Names) -> Result<()> {
+    key::check_name(key_name)?;
+    let mut others = all.values().filter(|other| other.name != name.name && !other.removed && !other.orphaned);
+    if others.any(|other| other.owner == name.owner && key::name_of(other) == key_name) {
+        return Err(key::exists(key_name));
+    }
+    name.key_name = if key_name == name.name { String::new() } else { key_name.to_owned() };
+    Ok(())
 }
 
 /// Applies the settings that have waited for a version. Leaves out domains that have become unavailable since.

@@ -51,6 +51,8 @@ pub const SITES: u32 = 3;
 pub const PROTECTION: u32 = 4;
 /// Minor version of `SetReservations`, `Put.ends_reservation` and `NameVersion.is_empty`.
 pub const RESERVATIONS: u32 = pinfold_common::model::reservation::FIRST_VERSION;
+/// Minor version of `Name.key_name`.
+pub const KEY_NAMES: u32 = 6;
 
 fn has_empty_version(name: &types::Name) -> bool {
     name.versions.iter().chain(&name.pending).chain(&name.previews).any(|version| version.is_empty)
@@ -147,6 +149,7 @@ fn has_user_limits(accounts: &types::Accounts) -> bool {
 /// Returns the minor version that a peer needs to apply this command.
 pub fn needed_by(command: &Kind) -> u32 {
     match command {
+        Kind::SetName(change) if change.value.as_ref().is_some_and(|name| !name.key_name.is_empty()) => KEY_NAMES,
         Kind::SetReservations(_) => RESERVATIONS,
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(|put| put.ends_reservation != 0) => {
             RESERVATIONS

@@ -22,7 +22,10 @@ pub enum Command {
     Get,
     Id,
     KeyGen,
+    KeyImport,
     KeyList,
+    KeyRename,
+    KeyRm,
     Ls,
     NamePublish,
     NameResolve,
@@ -46,7 +49,7 @@ pub enum Command {
 impl Command {
     /// Whether the body of the request has the content to store.
     pub fn is_upload(self) -> bool {
-        [Command::Add, Command::BlockPut, Command::DagImport, Command::DagPut].contains(&self)
+        [Command::Add, Command::BlockPut, Command::DagImport, Command::DagPut, Command::KeyImport].contains(&self)
     }
 
     /// Whether the response is content instead of JSON.
@@ -86,7 +89,7 @@ const fn names(name: &'static str, permission: Permission, command: Command) -> 
     Entry { name, permission, scope: Scope::Names, command }
 }
 
-pub static CALLS: [Entry; 35] = [
+pub static CALLS: [Entry; 38] = [
     cluster("add", Permission::Pin, Command::Add),
     cluster("block/put", Permission::Pin, Command::BlockPut),
     cluster("dag/import", Permission::Pin, Command::DagImport),
@@ -99,8 +102,11 @@ pub static CALLS: [Entry; 35] = [
     cluster("repo/gc", Permission::Admin, Command::RepoGc),
     cluster("repo/stat", Permission::Read, Command::RepoStat),
     names("key/gen", Permission::Pin, Command::KeyGen),
+    names("key/import", Permission::Pin, Command::KeyImport),
     names("key/list", Permission::Read, Command::KeyList),
     names("key/ls", Permission::Read, Command::KeyList),
+    names("key/rename", Permission::Pin, Command::KeyRename),
+    names("key/rm", Permission::Pin, Command::KeyRm),
     names("name/publish", Permission::Pin, Command::NamePublish),
     names("name/resolve", Permission::Read, Command::NameResolve),
     node("block/get", Command::BlockGet),

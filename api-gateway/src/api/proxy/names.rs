@@ -1,18 +1,19 @@
 //! Handles calls about IPNS names. Each key of Kubo is a name of the cluster.
 
+use axum::body::Body;
 use cid::multibase;
 use pinfold_common::content_address::to_path;
 use pinfold_common::ids::{parse_cid, peer_from_bytes, peer_id_base36};
-use pinfold_common::model::names::text;
+use pinfold_common::model::names::{key, text};
 use pinfold_common::time::parse_duration;
 use pinfold_common::{Error, Result};
-use pinfold_proto::types::configure_name::Existence;
-use pinfold_proto::types::{ConfigureName, Name, PublishName, PublishSettings};
+use pinfold_proto::types::{Name, PublishName, PublishSettings};
 use serde_json::{Value, json};
 
 use super::Call;
 use super::cid_text::base_of_name;
 use super::respond::{self, Answer};
+use super::upload::Files;
 use crate::operations::{DEFAULT_KEY, MAX_WAIT, clean_path};
 
 impl Call<'_> {
@@ -23,24 +24,42 @@ impl Call<'_> {
             ));
         }
         self.ipns_base()?;
-        let request = ConfigureName {
-            name: self.argument()?.to_owned(),
-            existence: Existence::MustBeNew.into(),
-            ..ConfigureName::default()
-        };
-        let name = self.operations.configure_name(&self.user, request).await?;
-        Ok(respond::json(&self.key_json(&name)?))
+        let title = self.argument()?;
+        let name = self.operations.create_key(&self.user, title, None).await?;
+        Ok(respond::json(&self.key_json(title, &name)?))
+    }
+
+    pub(super) async fn key_import(&self, body: Body) -> Result<Answer> {
+        self.ipns_base()?;
+        let title = self.argument()?;
+        let file = Files::read(&self.parts.headers, body, self.operations.upload_budget())?.first_content().await?;
+        let name = self.operations.create_key(&self.user, title, Some(key::from_file(file.into())?)).await?;
+        Ok(respond::json(&self.key_json(title, &name)?))
     }
 
     pub(super) async fn key_list(&self) -> Result<Answer> {
-        let own_default = self.operations.default_key(&self.user).await?;
-        let mut names = self.operations.names(&self.user).await?;
-        names.retain(|name| name.name != DEFAULT_KEY || name.name == own_default);
-        if let Some(own) = names.iter_mut().find(|name| name.name == own_default) {
-            own.name = DEFAULT_KEY.to_owned();
+        let mut keys = self.operations.keys(&self.user).await?;
+        keys.sort_by(|one, other| one.title.cmp(&other.title));
+        let keys = keys.iter().map(|key| self.key_json(&key.title, &key.name)).collect::<Result<Vec<_>>>()?;
+        Ok(respond::json(&json!({ "Keys": keys })))
+    }
+
+    pub(super) async fn key_rename(&self) -> Result<Answer> {
+        self.ipns_base()?;
+        let [old, new] = self.arguments()? else {
+            return Err(Error::invalid("two arguments are required: the name of the key, and its new name"));
+        };
+        let (name, has_replaced) =
+            self.operations.rename_key(&self.user, old, new, self.query.flag("force", false)?).await?;
+        Ok(respond::json(&json!({ "Was": old, "Now": new, "Id": self.id_text(&name)?, "Overwrite": has_replaced })))
+    }
+
+    pub(super) async fn key_rm(&self) -> Result<Answer> {
+        self.ipns_base()?;
+        let mut keys = Vec::new();
+        for title in self.arguments()? {
+            keys.push(self.key_json(title, &self.operations.remove_key(&self.user, title).await?)?);
         }
-        let keys =
-            names.iter().filter(|name| name.has_key).map(|name| self.key_json(name)).collect::<Result<Vec<_>>>()?;
         Ok(respond::json(&json!({ "Keys": keys })))
     }
 
@@ -92,13 +111,13 @@ impl Call<'_> {
             return self.operations.default_key(&self.user).await;
         }
         let id = pinfold_common::ids::parse_peer_id(key).ok().map(|id| id.to_bytes());
-        let names = self.operations.names(&self.user).await?;
-        let found = names.into_iter().find(|name| name.has_key && (name.name == key || Some(&name.id) == id.as_ref()));
-        found.map(|name| name.name).ok_or_else(|| Error::not_found("no key by the given name was found"))
+        let keys = self.operations.keys(&self.user).await?;
+        let found = keys.into_iter().find(|known| known.title == key || Some(&known.name.id) == id.as_ref());
+        found.map(|known| known.name.name).ok_or_else(|| Error::not_found("no key by the given name was found"))
     }
 
-    fn key_json(&self, name: &Name) -> Result<Value> {
-        Ok(json!({ "Name": name.name, "Id": self.id_text(name)? }))
+    fn key_json(&self, title: &str, name: &Name) -> Result<Value> {
+        Ok(json!({ "Name": title, "Id": self.id_text(name)? }))
     }
 
     /// Parses the option `ipns-base`. `None` stands for the format of peer IDs.

@@ -107,7 +107,12 @@ const fn of_command(command: Command) -> &'static [Definition] {
         Command::KeyGen => {
             options!["ipns-base" Text Obeyed, "type" | "t" Text Obeyed, "size" | "s" Integer WithoutEffect]
         }
-        Command::KeyList => options!["ipns-base" Text Obeyed, "l" Bool WithoutEffect],
+        // The format of a key is recognised by its content.
+        Command::KeyImport => options![
+            "ipns-base" Text Obeyed, "allow-any-key-type" Bool WithoutEffect, "format" | "f" Text WithoutEffect,
+        ],
+        Command::KeyRename => options!["force" | "f" Bool Obeyed, "ipns-base" Text Obeyed],
+        Command::KeyList | Command::KeyRm => options!["ipns-base" Text Obeyed, "l" Bool WithoutEffect],
         // The cluster renews its records for as long as the name exists, and they always have both signatures.
         Command::NamePublish => options![
             "ipns-base" Text Obeyed, "key" | "k" Text Obeyed, "ttl" Text Obeyed, "sequence" Integer Refused,

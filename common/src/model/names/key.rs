@@ -1,6 +1,7 @@
 //! The private keys of IPNS names. Errors never quote a key.
 
 use libp2p_identity::Keypair;
+use pinfold_proto::types::Name;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject as _;
 
@@ -8,8 +9,26 @@ use crate::{Error, PeerId, Result};
 
 /// An RSA key of 8,192 bits is smaller.
 pub const MAX_BYTES: usize = 8 * 1024;
+const MAX_NAME_BYTES: usize = 255;
 /// What precedes the seed of an Ed25519 key in PKCS #8 (RFC 8410).
 const ED25519_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+
+/// What the owner of a name calls its key in Kubo's API.
+pub fn name_of(name: &Name) -> &str {
+    if name.key_name.is_empty() { &name.name } else { &name.key_name }
+}
+
+pub fn check_name(key_name: &str) -> Result<()> {
+    if !(1..=MAX_NAME_BYTES).contains(&key_name.len()) {
+        return Err(Error::invalid(format!("the name of a key must have 1 to {MAX_NAME_BYTES} bytes")));
+    }
+    Ok(())
+}
+
+/// Has the text of Kubo.
+pub fn exists(key_name: &str) -> Error {
+    Error::rejected(format!("key with name '{key_name}' already exists"))
+}
 
 /// Returns a new key in libp2p's encoding.
 pub fn generate() -> Result<Vec<u8>> {
