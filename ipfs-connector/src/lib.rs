@@ -50,6 +50,7 @@ mod purges;
 mod reclaim;
 mod remainders;
 mod reservations;
+mod single_blocks;
 mod swarm;
 pub mod take_over;
 mod tracker;

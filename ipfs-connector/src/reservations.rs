@@ -140,7 +140,7 @@ impl Reservations {
         self.leases.select(|lease| lease.charge.as_ref().is_some_and(|charge| charge.user == user))
     }
 
-    async fn end(&self, leases: Vec<Lease>) {
+    pub async fn end(&self, leases: Vec<Lease>) {
         if let Some(node) = self.tracker.node.embedded() {
             leases.iter().filter_map(|lease| lease.upload).for_each(|upload| node.expire(upload));
         }

@@ -27,6 +27,7 @@ mod reading;
 mod removals;
 mod restore;
 mod search;
+mod single_blocks;
 mod site_check;
 mod status;
 mod summary;

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
+use pinfold_common::Error;
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
 use pinfold_common::model::pin::PinMode;
 use pinfold_proto::connector::holdings_server::Holdings;
 use pinfold_proto::connector::{
-    HoldingsCall, HoldingsReply, IncompleteCall, IncompleteReply, LacksCall, LacksReply, MeasureCall, MeasureReply,
-    ProvidesCall, ProvidesReply, RemaindersCall, RemaindersReply, VerifyCall,
+    AnnounceCall, AnnounceReply, HoldingsCall, HoldingsReply, IncompleteCall, IncompleteReply, LacksCall, LacksReply,
+    MeasureCall, MeasureReply, ProvidesCall, ProvidesReply, RemaindersCall, RemaindersReply, RemoveBlockCall,
+    RemoveBlockReply, VerifyCall,
 };
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Verification;
@@ -19,8 +21,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
-use crate::remainders;
 use crate::tracker::holdings::PARALLEL;
+use crate::{remainders, single_blocks};
 
 /// Maximum number of CIDs per message.
 const MAX_ITEMS: usize = 1000;
@@ -112,6 +114,21 @@ impl Holdings for HoldingsService {
         }
         let contents = remainders::of(self.0.node.as_ref(), pins).await;
         Ok(Response::new(RemaindersReply { contents: contents.into_iter().map(i32::from).collect() }))
+    }
+
+    async fn announce(&self, request: Request<AnnounceCall>) -> Result<Response<AnnounceReply>, Status> {
+        let AnnounceCall { cid, user } = request.into_inner();
+        let cid = cid_from_bytes(&cid)?;
+        if self.0.denylist.blocks(&cid) {
+            return Err(Error::not_found("the block is on a denylist").into());
+        }
+        single_blocks::announce(&self.0.tracker, cid, user.as_deref()).await?;
+        Ok(Response::new(AnnounceReply {}))
+    }
+
+    async fn remove_block(&self, request: Request<RemoveBlockCall>) -> Result<Response<RemoveBlockReply>, Status> {
+        let RemoveBlockCall { cid, only_checks } = request.into_inner();
+        Ok(Response::new(single_blocks::remove(&self.0.collector, cid_from_bytes(&cid)?, only_checks).await?))
     }
 
     async fn provides(&self, request: Request<ProvidesCall>) -> Result<Response<ProvidesReply>, Status> {

@@ -209,6 +209,11 @@ impl Network {
         futures::future::join_all(dials).await.contains(&true)
     }
 
+    /// Sends a provider record, which is not renewed.
+    pub async fn announce_once(&self, cid: &Cid) -> crate::Result<()> {
+        self.0.dht.provide_one(cid.hash().to_bytes()).await
+    }
+
     /// Reports the providers in the DHT as they are named, possibly more than once.
     pub async fn find_providers(&self, cid: &Cid, report: impl FnMut(Contact) + Send) -> crate::Result<()> {
         self.0.dht.find_providers(cid, report).await

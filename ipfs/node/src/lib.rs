@@ -554,6 +554,14 @@ impl EmbeddedNode {
         self.0.store.cached_bytes()
     }
 
+    pub fn is_cached(&self, cid: &Cid) -> bool {
+        self.0.store.is_cached(cid)
+    }
+
+    pub async fn remove_from_cache(&self, cid: Cid) {
+        self.0.store.remove_from_cache(cid).await;
+    }
+
     /// Deletes all that readers have fetched from outside of the cluster.
     pub async fn clear_cache(&self) {
         self.0.store.clear_cache().await;

@@ -6,10 +6,11 @@ use futures::{StreamExt as _, stream};
 use ipfs_unixfs::content::read_block;
 use ipfs_unixfs::{Block, HashFunction, check_bounds, codec, links};
 
-use pinfold_common::formats::json::to_go_json;
+use pinfold_common::formats::json::{append_go_json, to_go_json};
 use pinfold_common::ids::shorten;
-use pinfold_common::{Cid, Error, Result};
+use pinfold_common::{Cid, Code, Error, Result};
 use serde::Serialize;
+use serde_json::json;
 
 use super::Call;
 use super::cid_text::CidText;
@@ -85,6 +86,24 @@ impl Call<'_> {
         let store = self.block_store()?;
         let files = Files::read(&self.parts.headers, body, self.operations.upload_budget())?;
         respond::lines(files.process(move |file| put(file, store.clone(), format))).await
+    }
+
+    /// As in Kubo, a block that stays does not fail the call.
+    pub(super) async fn block_rm(&self) -> Result<Answer> {
+        let ignores_absent = self.query.flag("force", false)?;
+        let is_quiet = self.query.flag("quiet", false)?;
+        let mut lines = Vec::new();
+        for path in self.arguments()? {
+            let cid = self.cid_of(path).await?;
+            let hash = self.cids.write(&cid);
+            let failure = self.operations.remove_block(&self.user, &cid).await.err();
+            match failure.filter(|error| !ignores_absent || error.code != Code::NotFound) {
+                Some(error) => append_go_json(&mut lines, &json!({"Hash": hash, "Error": error.message})),
+                None if is_quiet => {}
+                None => append_go_json(&mut lines, &json!({"Hash": hash})),
+            }
+        }
+        respond::lines(stream::iter([Ok(Bytes::from(lines))]).boxed()).await
     }
 
     /// Returns a store for the blocks of this call. Without `pin=true`, blocks are stored only on this peer, because

@@ -10,6 +10,7 @@ pub enum Command {
     Add,
     BlockGet,
     BlockPut,
+    BlockRm,
     BlockStat,
     Cat,
     DagExport,
@@ -40,6 +41,7 @@ pub enum Command {
     RepoVersion,
     Resolve,
     RoutingFindprovs,
+    RoutingProvide,
     StatsBw,
     SwarmConnect,
     SwarmPeers,
@@ -73,8 +75,8 @@ enum Scope {
     Cluster,
     /// Calls that any IPFS node can answer. If this peer has a Kubo node, the proxy forwards them to Kubo.
     Node,
-    /// Calls about the names of the cluster. If this peer has a Kubo node, they concern its own keys instead.
-    Names,
+    /// Calls that the proxy answers only for an embedded node. With Kubo, they concern its own keys, blocks and machine.
+    Embedded,
 }
 
 const fn cluster(name: &'static str, permission: Permission, command: Command) -> Entry {
@@ -85,11 +87,11 @@ const fn node(name: &'static str, command: Command) -> Entry {
     Entry { name, permission: Permission::Read, scope: Scope::Node, command }
 }
 
-const fn names(name: &'static str, permission: Permission, command: Command) -> Entry {
-    Entry { name, permission, scope: Scope::Names, command }
+const fn embedded(name: &'static str, permission: Permission, command: Command) -> Entry {
+    Entry { name, permission, scope: Scope::Embedded, command }
 }
 
-pub static CALLS: [Entry; 38] = [
+pub static CALLS: [Entry; 40] = [
     cluster("add", Permission::Pin, Command::Add),
     cluster("block/put", Permission::Pin, Command::BlockPut),
     cluster("dag/import", Permission::Pin, Command::DagImport),
@@ -101,14 +103,16 @@ pub static CALLS: [Entry; 38] = [
     cluster("pin/verify", Permission::Read, Command::PinVerify),
     cluster("repo/gc", Permission::Admin, Command::RepoGc),
     cluster("repo/stat", Permission::Read, Command::RepoStat),
-    names("key/gen", Permission::Pin, Command::KeyGen),
-    names("key/import", Permission::Pin, Command::KeyImport),
-    names("key/list", Permission::Read, Command::KeyList),
-    names("key/ls", Permission::Read, Command::KeyList),
-    names("key/rename", Permission::Pin, Command::KeyRename),
-    names("key/rm", Permission::Pin, Command::KeyRm),
-    names("name/publish", Permission::Pin, Command::NamePublish),
-    names("name/resolve", Permission::Read, Command::NameResolve),
+    embedded("block/rm", Permission::Admin, Command::BlockRm),
+    embedded("key/gen", Permission::Pin, Command::KeyGen),
+    embedded("key/import", Permission::Pin, Command::KeyImport),
+    embedded("key/list", Permission::Read, Command::KeyList),
+    embedded("key/ls", Permission::Read, Command::KeyList),
+    embedded("key/rename", Permission::Pin, Command::KeyRename),
+    embedded("key/rm", Permission::Pin, Command::KeyRm),
+    embedded("name/publish", Permission::Pin, Command::NamePublish),
+    embedded("name/resolve", Permission::Read, Command::NameResolve),
+    embedded("routing/provide", Permission::Pin, Command::RoutingProvide),
     node("block/get", Command::BlockGet),
     node("block/stat", Command::BlockStat),
     node("cat", Command::Cat),
@@ -176,7 +180,7 @@ pub enum Refused {
 /// Decides which program answers a call, and which permission the call needs.
 pub fn route(name: &str, kind: NodeKind, allowed: &[String]) -> Result<(Route, Permission), Refused> {
     let has_kubo = kind == NodeKind::Kubo;
-    let applies = |entry: &Entry| !has_kubo || entry.scope != Scope::Names;
+    let applies = |entry: &Entry| !has_kubo || entry.scope != Scope::Embedded;
     if let Some(entry) = CALLS.iter().find(|entry| entry.name == name && applies(entry)) {
         let route = if has_kubo && entry.scope == Scope::Node { Route::Kubo } else { Route::Own(entry.command) };
         return Ok((route, entry.permission));

@@ -81,6 +81,7 @@ const fn of_command(command: Command) -> &'static [Definition] {
             "cid-codec" Text Obeyed, "format" | "f" Text Obeyed, "mhlen" Integer Obeyed, "mhtype" Text Obeyed,
             "pin" Bool Obeyed, "pin-name" Text Obeyed, "allow-big-block" Bool WithoutEffect,
         ],
+        Command::BlockRm => options!["force" | "f" Bool Obeyed, "quiet" | "q" Bool Obeyed],
         Command::Cat => options![
             "length" | "l" Integer Obeyed, "offset" | "o" Integer Obeyed, "progress" | "p" Bool WithoutEffect,
         ],
@@ -152,6 +153,7 @@ const fn of_command(command: Command) -> &'static [Definition] {
             "recursive" | "r" Bool Obeyed,
         ],
         Command::RoutingFindprovs => options!["num-providers" | "n" Integer Obeyed, "verbose" | "v" Bool WithoutEffect],
+        Command::RoutingProvide => options!["recursive" | "r" Bool Refused, "verbose" | "v" Bool WithoutEffect],
         Command::StatsBw => options![
             "peer" | "p" Text Refused, "poll" Bool Refused, "proto" | "t" Text Refused,
             "interval" | "i" Text WithoutEffect,

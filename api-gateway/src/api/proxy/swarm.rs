@@ -78,6 +78,13 @@ impl Call<'_> {
         })))
     }
 
+    pub(super) async fn routing_provide(&self) -> Result<Answer> {
+        for text in self.arguments()? {
+            self.operations.announce_block(&self.user, &parse_cid(text)?).await?;
+        }
+        respond::lines(stream::empty().boxed()).await
+    }
+
     pub(super) async fn routing_findprovs(&self) -> Result<Answer> {
         let wanted = self.integer("num-providers")?.unwrap_or(DEFAULT_PROVIDERS);
         if wanted == 0 {

@@ -156,12 +156,14 @@ impl Dht {
         let found = self.closest(key.clone()).await?;
         let request = Request { record: Some(Stored { key: key.clone(), value }), ..Request::new(PUT_VALUE, key) };
         let puts = found.servers.iter().take(CLOSEST).map(|server| self.ask(server, &request));
-        let replies = futures::future::join_all(puts).await;
-        let accepted = replies.iter().flatten().count();
-        if !found.is_sound || accepted < replies.len().div_ceil(2) {
-            return Err(FetchError::Down(format!("only {accepted} servers of the DHT have accepted the record")));
-        }
-        Ok(())
+        check_accepted(futures::future::join_all(puts).await, found.is_sound)
+    }
+
+    /// Sends a provider record to the closest servers.
+    pub async fn provide_one(&self, key: Vec<u8>) -> Result<()> {
+        let found = self.closest(key.clone()).await?;
+        let sent = found.servers.iter().take(CLOSEST).map(|server| self.provide(server, vec![key.clone()]));
+        check_accepted(futures::future::join_all(sent).await, found.is_sound)
     }
 
     /// Finds the addresses of a node. The look-up connects to the node if it can, and then ends.
@@ -288,4 +290,14 @@ impl Servers for Dht {
             self.unreachable.insert(server.peer, server.addresses.clone());
         }
     }
+}
+
+/// Fails unless the look-up was sound, and half of its servers have accepted a record.
+fn check_accepted(replies: Vec<impl IntoIterator>, is_sound: bool) -> Result<()> {
+    let needed = replies.len().div_ceil(2);
+    let accepted = replies.into_iter().flatten().count();
+    if !is_sound || accepted < needed {
+        return Err(FetchError::Down(format!("only {accepted} servers of the DHT have accepted the record")));
+    }
+    Ok(())
 }
