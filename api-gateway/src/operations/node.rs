@@ -10,7 +10,9 @@ use pinfold_common::rpc::channel::{call, explain_call};
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::forward_call::Part as CallPart;
 use pinfold_proto::connector::forward_reply::Part as ReplyPart;
-use pinfold_proto::connector::{DialCall, ForwardCall, ForwardHead, ForwardReplyHead, SwarmCall, SwarmReply};
+use pinfold_proto::connector::{
+    DialCall, ForwardCall, ForwardHead, ForwardReplyHead, NodeStatusCall, SwarmCall, SwarmReply,
+};
 
 use super::{Operations, Permission, audit};
 use crate::auth::User;
@@ -27,9 +29,16 @@ impl Operations {
         fanout::repo_stat(&self.cluster).await
     }
 
-    pub async fn swarm(&self, user: &User) -> Result<SwarmReply> {
+    /// Fails unless this peer's node works.
+    pub async fn check_node(&self, user: &User) -> Result<()> {
         user.require(Permission::Read)?;
-        call("list the connections", READ_DEADLINE, self.cluster.node().swarm(SwarmCall {})).await
+        let status = call("check the IPFS node", READ_DEADLINE, self.cluster.node().status(NodeStatusCall {})).await?;
+        if status.ready { Ok(()) } else { Err(Error::unavailable(status.not_ready_reason)) }
+    }
+
+    pub async fn swarm(&self, user: &User, request: SwarmCall) -> Result<SwarmReply> {
+        user.require(Permission::Read)?;
+        call("list the connections", READ_DEADLINE, self.cluster.node().swarm(request)).await
     }
 
     /// Only administrators may make the node dial, because it accepts private addresses from them.

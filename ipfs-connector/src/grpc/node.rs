@@ -1,11 +1,13 @@
 //! The service `Node` gives this peer's other services access to the IPFS node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use futures::future::join_all;
 use futures::stream::{self, BoxStream};
-use ipfs_network::swarm::Traffic;
+use ipfs_network::swarm::{Connection, Traffic, identify};
 use ipfs_network::{Mode, Network};
 use pinfold_common::Error;
 use pinfold_common::address::parse_multiaddr;
@@ -13,8 +15,8 @@ use pinfold_common::ids::{MAX_PATH_BYTES, cid_from_bytes, shorten};
 use pinfold_proto::connector::node_server::Node;
 use pinfold_proto::connector::{
     DialCall, DialReply, FindProvidersCall, ForwardCall, ForwardReply, ForwardReplyHead, NewDiskCall, NewDiskReply,
-    NodeStatusCall, NodeStatusReply, ResolveCall, ResolveReply, SwarmCall, SwarmConnection, SwarmReply, forward_call,
-    forward_reply,
+    NodeIdentity, NodeStatusCall, NodeStatusReply, ResolveCall, ResolveReply, SwarmCall, SwarmConnection, SwarmReply,
+    forward_call, forward_reply,
 };
 use pinfold_proto::types::{KeyValue, Providers, Resolution};
 use tonic::{Request, Response, Status, Streaming};
@@ -25,6 +27,7 @@ use crate::node::{ForwardedCall, NodeError};
 use crate::providers;
 
 const MAX_DIALED_ADDRESSES: usize = 32;
+const IDENTIFY_DEADLINE: Duration = Duration::from_secs(2);
 
 pub(super) struct NodeService(pub Arc<Shared>);
 
@@ -72,16 +75,13 @@ impl Node for NodeService {
         Ok(Response::new(providers::find(self.0.routers.as_ref(), network, &cid).await))
     }
 
-    async fn swarm(&self, _: Request<SwarmCall>) -> Result<Response<SwarmReply>, Status> {
+    async fn swarm(&self, request: Request<SwarmCall>) -> Result<Response<SwarmReply>, Status> {
         let Some(swarm) = self.network().map(Network::swarm) else { return Ok(Response::new(SwarmReply::default())) };
-        let connections = swarm.connections().into_iter().map(|connection| SwarmConnection {
-            peer: connection.peer.to_bytes(),
-            address: connection.address.to_string(),
-            incoming: connection.is_incoming,
-        });
+        let identifies = request.get_ref().identifies;
+        let connections = join_all(swarm.connections().into_iter().map(|one| describe(one, identifies))).await;
         let Traffic { received, sent } = &*swarm.traffic;
         Ok(Response::new(SwarmReply {
-            connections: connections.collect(),
+            connections,
             protocols: Network::PROTOCOLS.map(str::to_owned).to_vec(),
             received_bytes: received.total(),
             sent_bytes: sent.total(),
@@ -133,6 +133,24 @@ impl Node for NodeService {
         });
         Ok(Response::new(messages.boxed()))
     }
+}
+
+async fn describe(connection: Arc<Connection>, identifies: bool) -> SwarmConnection {
+    SwarmConnection {
+        peer: connection.peer.to_bytes(),
+        address: connection.address.to_string(),
+        incoming: connection.is_incoming,
+        identity: if identifies { identity_of(&connection).await } else { None },
+    }
+}
+
+async fn identity_of(connection: &Connection) -> Option<NodeIdentity> {
+    let introduction = tokio::time::timeout(IDENTIFY_DEADLINE, identify::ask(connection)).await.ok()?.ok()?;
+    Some(NodeIdentity {
+        agent: introduction.agent.clone(),
+        protocols: introduction.protocols.clone(),
+        addresses: introduction.addresses().map(|address| format!("{address}/p2p/{}", connection.peer)).collect(),
+    })
 }
 
 /// The body of a forwarded call. It ends with an error if the last message is missing, because Kubo must not process

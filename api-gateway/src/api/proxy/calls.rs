@@ -19,6 +19,8 @@ pub enum Command {
     DagPut,
     DagResolve,
     DagStat,
+    DiagHealthy,
+    DiagSys,
     FilesStat,
     Get,
     Id,
@@ -91,7 +93,7 @@ const fn embedded(name: &'static str, permission: Permission, command: Command) 
     Entry { name, permission, scope: Scope::Embedded, command }
 }
 
-pub static CALLS: [Entry; 40] = [
+pub static CALLS: [Entry; 42] = [
     cluster("add", Permission::Pin, Command::Add),
     cluster("block/put", Permission::Pin, Command::BlockPut),
     cluster("dag/import", Permission::Pin, Command::DagImport),
@@ -104,6 +106,8 @@ pub static CALLS: [Entry; 40] = [
     cluster("repo/gc", Permission::Admin, Command::RepoGc),
     cluster("repo/stat", Permission::Read, Command::RepoStat),
     embedded("block/rm", Permission::Admin, Command::BlockRm),
+    embedded("diag/healthy", Permission::Read, Command::DiagHealthy),
+    embedded("diag/sys", Permission::Read, Command::DiagSys),
     embedded("key/gen", Permission::Pin, Command::KeyGen),
     embedded("key/import", Permission::Pin, Command::KeyImport),
     embedded("key/list", Permission::Read, Command::KeyList),
@@ -191,6 +195,20 @@ pub fn route(name: &str, kind: NodeKind, allowed: &[String]) -> Result<(Route, P
         NodeKind::Kubo if KUBO_DIALS.contains(&name) => Ok((Route::Kubo, Permission::Admin)),
         NodeKind::Kubo if allowed.iter().any(|pattern| matches(pattern, name)) => Ok((Route::Kubo, Permission::Admin)),
         NodeKind::Kubo => Err(Refused::NotAllowed),
+    }
+}
+
+/// What to use in place of a call that needs Kubo.
+pub fn alternative(name: &str) -> Option<&'static str> {
+    match name.split('/').next()? {
+        "files" => {
+            Some("instead of mutable files, publish the versions of a folder with `ctl publish` or name/publish")
+        }
+        "pubsub" => Some("use a Kubo node for pubsub, or GET /events of the REST API to follow the pins"),
+        "config" => Some("use `ctl config` on the machine of the peer"),
+        "bootstrap" => Some("set ipfs.embedded.bootstrap with `ctl config set`, or use swarm/connect"),
+        _ if name == "key/export" => Some("use `ctl name key export`"),
+        _ => None,
     }
 }
 

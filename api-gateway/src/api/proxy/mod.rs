@@ -216,6 +216,8 @@ impl Call<'_> {
             Command::DagPut => self.dag_put(body).await,
             Command::DagResolve => self.dag_resolve().await,
             Command::DagStat => self.dag_stat().await,
+            Command::DiagHealthy => self.diag_healthy().await,
+            Command::DiagSys => self.diag_sys().await,
             Command::FilesStat => self.files_stat().await,
             Command::Get => self.get().await,
             Command::Id => self.id().await,
@@ -271,10 +273,13 @@ impl Call<'_> {
 }
 
 fn refuse_call(name: &str, refused: Refused) -> Answer {
+    let advice = calls::alternative(name).map(|text| format!("; {text}")).unwrap_or_default();
     let name = shorten(name);
     let (message, status) = match refused {
         Refused::NeedsKubo => (
-            format!("{name}: the IPFS proxy does not support this call, because this peer has an embedded IPFS node"),
+            format!(
+                "{name}: the IPFS proxy does not support this call, because this peer has an embedded IPFS node{advice}"
+            ),
             StatusCode::NOT_IMPLEMENTED,
         ),
         Refused::NotAllowed => (

@@ -17,8 +17,9 @@ use pinfold_common::ids::{IDENTITY, cid_from_bytes, parse_cid, parse_peer_id, pe
 use pinfold_common::query::{Plus, unescape};
 use pinfold_common::{Error, PeerId, Result, VERSION};
 use pinfold_proto::Permission;
-use pinfold_proto::connector::ForwardHead;
+use pinfold_proto::connector::{ForwardHead, SwarmCall};
 use serde::Serialize;
+use serde_json::json;
 
 use super::Call;
 use super::cid_text::base_of_name;
@@ -109,8 +110,24 @@ impl Call<'_> {
             public_key: public_key(&peer),
             addresses: ipfs.addresses,
             agent_version: ipfs.agent,
-            protocols: self.operations.swarm(&self.user).await.unwrap_or_default().protocols,
+            protocols: self.operations.swarm(&self.user, SwarmCall::default()).await.unwrap_or_default().protocols,
         }))
+    }
+
+    pub(super) async fn diag_healthy(&self) -> Result<Answer> {
+        self.operations.check_node(&self.user).await?;
+        Ok(respond::json(&"ok"))
+    }
+
+    /// Leaves out what Kubo tells about its machine.
+    pub(super) async fn diag_sys(&self) -> Result<Answer> {
+        let is_online = !self.operations.swarm(&self.user, SwarmCall::default()).await?.protocols.is_empty();
+        Ok(respond::json(&json!({
+            "ipfs_commit": format!("pinfold-{VERSION}"),
+            "ipfs_version": KUBO_VERSION,
+            "net": {"online": is_online},
+            "runtime": {"arch": ARCH, "os": OS},
+        })))
     }
 
     pub(super) fn version(&self) -> Answer {
@@ -196,7 +213,7 @@ fn removed_lines(removed: &[Vec<u8>]) -> Result<Vec<u8>> {
 }
 
 /// Returns the public key of a node, encoded as protobuf. The ID of a node with an Ed25519 key contains the whole key.
-fn public_key(peer: &PeerId) -> String {
+pub(super) fn public_key(peer: &PeerId) -> String {
     let hash = Multihash::<64>::from_bytes(&peer.to_bytes()).ok().filter(|hash| hash.code() == IDENTITY);
     hash.map(|hash| STANDARD.encode(hash.digest())).unwrap_or_default()
 }

@@ -75,7 +75,7 @@ const PROVIDING: &[Definition] = options![
 const fn of_command(command: Command) -> &'static [Definition] {
     match command {
         Command::Add => ADD,
-        Command::BlockGet | Command::BlockStat | Command::DagResolve => &[],
+        Command::BlockGet | Command::BlockStat | Command::DagResolve | Command::DiagHealthy | Command::DiagSys => &[],
         // No IPFS node could fetch a block above the limit, so `allow-big-block` does not lift it.
         Command::BlockPut => options![
             "cid-codec" Text Obeyed, "format" | "f" Text Obeyed, "mhlen" Integer Obeyed, "mhtype" Text Obeyed,
@@ -161,7 +161,7 @@ const fn of_command(command: Command) -> &'static [Definition] {
         Command::SwarmConnect => &[],
         Command::SwarmPeers => options![
             "direction" Bool Obeyed, "latency" Bool Obeyed, "verbose" | "v" Bool Obeyed,
-            "identify" Bool Refused, "streams" Bool Refused,
+            "identify" Bool Obeyed, "streams" Bool Refused,
         ],
         Command::Version => options![
             "all" Bool WithoutEffect, "commit" Bool WithoutEffect, "number" | "n" Bool WithoutEffect,

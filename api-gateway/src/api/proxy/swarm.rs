@@ -8,9 +8,11 @@ use pinfold_common::address::{parse_multiaddr, peer_of};
 use pinfold_common::formats::json::append_go_json;
 use pinfold_common::ids::{parse_cid, peer_from_bytes, shorten};
 use pinfold_common::{Error, PeerId, Result};
+use pinfold_proto::connector::SwarmCall;
 use serde_json::json;
 
 use super::Call;
+use super::node::public_key;
 use super::respond::{self, Answer};
 
 /// The type of the event with which Kubo reports a provider.
@@ -30,11 +32,22 @@ impl Call<'_> {
         let is_verbose = self.query.flag("verbose", false)?;
         let has_direction = self.query.flag("direction", false)?;
         let has_latency = self.query.flag("latency", false)?;
-        let mut connections = self.operations.swarm(&self.user).await?.connections;
+        let request = SwarmCall { identifies: is_verbose || self.query.flag("identify", false)? };
+        let mut connections = self.operations.swarm(&self.user, request).await?.connections;
         connections.sort_by(|one, other| one.address.cmp(&other.address));
         let mut peers = Vec::new();
         for connection in connections {
-            let mut peer = json!({"Addr": connection.address, "Peer": peer_from_bytes(&connection.peer)?.to_string()});
+            let id = peer_from_bytes(&connection.peer)?;
+            let mut peer = json!({"Addr": connection.address, "Peer": id.to_string()});
+            if let Some(identity) = connection.identity {
+                peer["Identify"] = json!({
+                    "ID": id.to_string(),
+                    "PublicKey": public_key(&id),
+                    "Addresses": identity.addresses,
+                    "AgentVersion": identity.agent,
+                    "Protocols": identity.protocols,
+                });
+            }
             if is_verbose || has_latency {
                 // This is Kubo's text for a latency that it has not measured.
                 peer["Latency"] = json!("n/a");
@@ -69,7 +82,7 @@ impl Call<'_> {
     }
 
     pub(super) async fn stats_bw(&self) -> Result<Answer> {
-        let swarm = self.operations.swarm(&self.user).await?;
+        let swarm = self.operations.swarm(&self.user, SwarmCall::default()).await?;
         Ok(respond::json(&json!({
             "TotalIn": swarm.received_bytes,
             "TotalOut": swarm.sent_bytes,

@@ -34,14 +34,14 @@ pub struct Introduction {
     #[prost(bytes, repeated, tag = 2)]
     addresses: Vec<Vec<u8>>,
     #[prost(string, repeated, tag = 3)]
-    protocols: Vec<String>,
+    pub protocols: Vec<String>,
     /// The address of the receiver, as the sender sees it.
     #[prost(bytes, tag = 4)]
     observed: Vec<u8>,
     #[prost(string, tag = 5)]
     protocol_version: String,
     #[prost(string, tag = 6)]
-    agent: String,
+    pub agent: String,
 }
 
 impl Introduction {
@@ -78,7 +78,7 @@ pub(crate) async fn push(swarm: &Swarm, connection: &Connection, protocols: &[&s
     introduce(swarm, connection, protocols, connection.open(&[PUSH]).await?).await
 }
 
-pub(super) async fn ask(connection: &Connection) -> io::Result<Introduction> {
+pub async fn ask(connection: &Connection) -> io::Result<Introduction> {
     let mut stream = connection.open(&[IDENTIFY]).await?;
     within(DEADLINE, wire::read(&mut stream, MAX_MESSAGE_BYTES)).await
 }
