@@ -199,6 +199,15 @@ impl LeaderCall for consensus::ReserveBlocksCall {
     }
 }
 
+impl LeaderCall for consensus::UseLinkCall {
+    type Reply = consensus::UseLinkReply;
+    const ACTION: &str = "ask the leader about an upload link";
+
+    async fn send(channel: Channel, request: Request<Self>) -> Answer<Self::Reply> {
+        space(channel).use_link(request).await
+    }
+}
+
 impl LeaderCall for consensus::CancelCall {
     type Reply = types::ReservationsReply;
     const ACTION: &str = "ask the leader to cancel uploads";

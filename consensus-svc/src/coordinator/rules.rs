@@ -161,6 +161,11 @@ pub fn pin(
     if earlier.is_none() {
         check_changeable(asked, &requests)?;
     }
+    if let Some((earlier, existing)) = earlier.as_ref().zip(existing.as_ref())
+        && asked.upload.as_ref().is_some_and(|upload| upload.only_adds)
+    {
+        return unchanged(earlier, existing, context);
+    }
     let whole = existing.as_deref().map(|pin| Request::of_pin(pin, Owner::Anonymous));
     let precedents = Precedents::new(asked, &requests, earlier.as_ref(), whole.as_ref());
     let request = &*with_kept_options(asked, &precedents)?;
@@ -203,6 +208,14 @@ pub fn pin(
         draft.be_content_with(copies, context.peers);
     }
     Ok(draft)
+}
+
+/// Leaves a pin as it is after an upload. Fails if it would not keep what has been uploaded.
+fn unchanged(earlier: &Request, existing: &Arc<types::Pin>, context: RuleContext) -> Result<Draft> {
+    if is_direct(earlier.needs.depth.max_depth()) {
+        return Err(Error::rejected("the content has a direct pin, which this upload may not change"));
+    }
+    Ok(Draft::new(existing.as_ref().clone(), Some(existing.clone()), context.peers))
 }
 
 /// A change by a tenant must not add a request beside a name or a pin object, because that would outlive them.

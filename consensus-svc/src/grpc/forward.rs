@@ -13,7 +13,7 @@ use pinfold_proto::consensus::{
     ChangeNameReply, DrainPeerCall, DrainPeerReply, FetchedCall, PinManyCall, PinManyReply, PinReply, ReadIndexCall,
     ReadIndexReply, RemovePeerCall, RemovePeerReply, StoreSecretCall, StoreSecretReply, UnpinCall, UploadedCall,
 };
-use pinfold_proto::consensus::{CancelCall, ReserveBlocksCall, ReserveCall, ReserveReply};
+use pinfold_proto::consensus::{CancelCall, ReserveBlocksCall, ReserveCall, ReserveReply, UseLinkCall, UseLinkReply};
 use pinfold_proto::types::ReservationsReply;
 use pinfold_proto::types::{
     ContentBackups, MaintainCall, MaintainReply, MoveCall, Pin, RecordBackupCall, RepinChangeCall, RepinStatusCall,
@@ -25,7 +25,7 @@ use super::{Services, pin_many_reply};
 use crate::cluster::{Origin, whole};
 use crate::repin::control;
 use crate::space::usage;
-use crate::space::{fetches, ledger};
+use crate::space::{fetches, ledger, links};
 use crate::{accounts, content_backups, membership};
 
 #[tonic::async_trait]
@@ -127,6 +127,10 @@ impl SpaceForward for Services {
 
     async fn reserve_blocks(&self, request: Request<ReserveBlocksCall>) -> Result<Response<ReserveReply>, Status> {
         Ok(Response::new(ledger::reserve_blocks(&self.cluster, whole(request)?, Origin::Forwarded).await?))
+    }
+
+    async fn use_link(&self, request: Request<UseLinkCall>) -> Result<Response<UseLinkReply>, Status> {
+        Ok(Response::new(links::use_link(&self.cluster, whole(request)?, Origin::Forwarded).await?))
     }
 
     async fn cancel(&self, request: Request<CancelCall>) -> Result<Response<ReservationsReply>, Status> {

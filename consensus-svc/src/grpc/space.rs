@@ -1,7 +1,9 @@
 //! `pinfold.consensus.v1.Space`: usage and quotas, for the services of this peer.
 
 use pinfold_proto::consensus::space_server::Space;
-use pinfold_proto::consensus::{AllowanceReply, CancelCall, FetchedCall, ReserveBlocksCall, ReserveCall, ReserveReply};
+use pinfold_proto::consensus::{
+    AllowanceReply, CancelCall, FetchedCall, ReserveBlocksCall, ReserveCall, ReserveReply, UseLinkCall, UseLinkReply,
+};
 use pinfold_proto::types::{ContentBackups, RecordBackupCall, UsageCall, UsageReply};
 use pinfold_proto::types::{ReservationsCall, ReservationsReply};
 use tonic::{Request, Response, Status};
@@ -9,7 +11,7 @@ use tonic::{Request, Response, Status};
 use super::Services;
 use crate::cluster::Origin;
 use crate::content_backups;
-use crate::space::{fetches, ledger, usage};
+use crate::space::{fetches, ledger, links, usage};
 
 #[tonic::async_trait]
 impl Space for Services {
@@ -29,6 +31,10 @@ impl Space for Services {
 
     async fn reservations(&self, _request: Request<ReservationsCall>) -> Result<Response<ReservationsReply>, Status> {
         Ok(Response::new(ledger::list(&self.cluster).await?))
+    }
+
+    async fn use_link(&self, request: Request<UseLinkCall>) -> Result<Response<UseLinkReply>, Status> {
+        Ok(Response::new(links::use_link(&self.cluster, request.into_inner(), Origin::Own).await?))
     }
 
     async fn cancel(&self, request: Request<CancelCall>) -> Result<Response<ReservationsReply>, Status> {

@@ -87,6 +87,8 @@ pub struct Dirty {
     pub names: BTreeSet<String>,
     /// IDs of changed reservations. If `View::reservations` does not contain one, its stored row must be deleted.
     pub reservations: BTreeSet<u64>,
+    /// In log order.
+    pub links: Vec<LinkChange>,
     /// Ranges of timestamps. For each range, all stored request keys outside of it must be deleted before `keys` is
     /// written.
     pub prune_keys: Vec<KeyRange>,
@@ -98,6 +100,14 @@ pub struct Dirty {
     pub removals: Vec<types::Removal>,
     /// The changes for clients that follow the pinset, in log order.
     pub changes: Vec<Change>,
+}
+
+/// A change of the used upload links, which are never loaded.
+#[derive(Clone, Debug, PartialEq)]
+pub enum LinkChange {
+    Use(storage::UseLink),
+    /// Deletes the links that have expired before this Unix time.
+    ForgetBefore(i64),
 }
 
 /// The part of the state that is needed to apply the current log entries.
@@ -186,6 +196,8 @@ pub fn cids_of(command: &storage::Command) -> Vec<&CidBytes> {
             | Kind::SetAccounts(_)
             | Kind::SetName(_)
             | Kind::SetReservations(_)
+            | Kind::UseLink(_)
+            | Kind::ForgetLinks(_)
             | Kind::Found(_)
             | Kind::RequireVersion(_),
         )
@@ -224,6 +236,8 @@ pub fn keys_of(command: &storage::Command) -> BTreeSet<&[u8]> {
             | Kind::SetAccounts(_)
             | Kind::SetName(_)
             | Kind::SetReservations(_)
+            | Kind::UseLink(_)
+            | Kind::ForgetLinks(_)
             | Kind::Found(_)
             | Kind::RequireVersion(_),
         )
@@ -265,6 +279,8 @@ pub fn apply(view: &mut View, index: u64, command: &storage::Command) -> Result<
         Kind::SetAccounts(change) => Ok(set_accounts(view, &entry, change)),
         Kind::SetName(change) => Ok(set_name(view, &entry, change)),
         Kind::SetReservations(changes) => Ok(reservations::set(view, index, changes)),
+        Kind::UseLink(used) => Ok(change_links(view, LinkChange::Use(used.clone()))),
+        Kind::ForgetLinks(old) => Ok(change_links(view, LinkChange::ForgetBefore(old.expired_before_seconds))),
         Kind::RequireVersion(require) => versions::require(view, index, require),
     }
 }
@@ -477,6 +493,11 @@ fn mark_stored(view: &mut View, entry: &Entry, change: &storage::Stored) -> Resu
     view.pins.insert(change.cid().clone(), Some(pin));
     view.dirty.pins.insert(change.cid().clone());
     Ok(ItemOutcome::Written(existing.revision))
+}
+
+fn change_links(view: &mut View, change: LinkChange) -> Outcome {
+    view.dirty.links.push(change);
+    Outcome::Done
 }
 
 fn change_setting(view: &mut View, setting: &storage::Setting) -> Outcome {

@@ -53,6 +53,8 @@ pub const PROTECTION: u32 = 4;
 pub const RESERVATIONS: u32 = pinfold_common::model::reservation::FIRST_VERSION;
 /// Minor version of `Name.key_name`.
 pub const KEY_NAMES: u32 = 6;
+/// Minor version of `UseLink`, `ForgetLinks` and `Upload.only_adds`.
+pub const UPLOAD_LINKS: u32 = 6;
 
 fn has_empty_version(name: &types::Name) -> bool {
     name.versions.iter().chain(&name.pending).chain(&name.previews).any(|version| version.is_empty)
@@ -150,6 +152,7 @@ fn has_user_limits(accounts: &types::Accounts) -> bool {
 pub fn needed_by(command: &Kind) -> u32 {
     match command {
         Kind::SetName(change) if change.value.as_ref().is_some_and(|name| !name.key_name.is_empty()) => KEY_NAMES,
+        Kind::UseLink(_) | Kind::ForgetLinks(_) => UPLOAD_LINKS,
         Kind::SetReservations(_) => RESERVATIONS,
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(|put| put.ends_reservation != 0) => {
             RESERVATIONS

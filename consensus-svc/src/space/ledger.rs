@@ -136,7 +136,7 @@ async fn cancel_as_leader(cluster: &Cluster, term: u64, call: &CancelCall) -> Re
     Ok(ReservationsReply { reservations: meant })
 }
 
-/// Deletes expired reservations while this peer leads, until `shutdown`.
+/// Deletes expired reservations and upload links while this peer leads, until `shutdown`.
 pub async fn expire(cluster: Arc<Cluster>, shutdown: Shutdown) {
     let work = async {
         let mut leading: Option<(u64, Instant)> = None;
@@ -156,6 +156,7 @@ pub async fn expire(cluster: Arc<Cluster>, shutdown: Shutdown) {
 }
 
 async fn delete_expired(cluster: &Cluster, term: u64) -> Result<()> {
+    super::links::forget_expired(cluster, term).await?;
     let all = cluster.state.facts().reservations.clone();
     let now = Timestamp::now().seconds;
     if all.values().all(|reservation| reservation.expire_at_seconds > now) {

@@ -5,6 +5,7 @@ pub mod charges;
 pub mod fetches;
 mod growth;
 pub mod ledger;
+pub mod links;
 pub mod meter;
 pub mod reserving;
 pub mod usage;

@@ -23,6 +23,7 @@ mod bulk_writer;
 mod census;
 mod columns;
 mod files;
+mod links;
 mod names;
 mod object_search;
 mod object_tables;

@@ -750,7 +750,9 @@ pub async fn load_status(connection: &mut SqliteConnection) -> Result<(View, Met
         let peer: types::Peer = decode(value(&row, "a peer")?, "a peer")?;
         view.peers.rows.insert(peer.node_id, peer);
     }
-    let settings = sqlx::query("SELECT name, value, sum FROM settings").fetch_all(&mut *connection).await;
+    // This leaves out the rows of `super::links`.
+    let sql = "SELECT name, value, sum FROM settings WHERE name NOT GLOB 'link.[0-9]*'";
+    let settings = sqlx::query(sql).fetch_all(&mut *connection).await;
     for row in settings.map_err(Error::sqlite(LOADING))? {
         let (name, value): (String, String) = (field(&row, 0)?, field(&row, 1)?);
         checksum::check(&[name.as_bytes(), value.as_bytes()], field(&row, 2)?, "a setting")?;

@@ -353,6 +353,9 @@ impl Writer {
         for id in &dirty.reservations {
             self.rows.put_reservation(*id, &self.view.reservations).await?;
         }
+        for change in &dirty.links {
+            self.rows.change_links(change).await?;
+        }
         if dirty.accounts {
             self.rows.put_accounts(&self.view.accounts).await?;
         }
