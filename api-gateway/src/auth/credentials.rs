@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use pinfold_common::security::password::MAX_SESSION_SECONDS;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
+use pinfold_proto::Permission;
 
 use super::account::{Account, AccountOrigin, Rights};
 use super::attempts::Attempts;
@@ -20,6 +21,7 @@ use super::directory::Directory;
 use super::failure_log::FailureLog;
 use super::follower::Accounts;
 use super::header::{self, Denied, Presented};
+use super::links::{self, Issuer, Link};
 use super::user::{Login, Proof, User};
 use super::{passwords, sessions};
 use crate::config::Anonymous;
@@ -177,6 +179,40 @@ impl Credentials {
             Some((account.rights.clone(), account.clone(), Proof::Session { id: claims.jti, end: claims.exp }))
         });
         found.ok_or(Denied::BadToken)
+    }
+
+    /// Checks an upload link, and whether its issuer could still upload with the same credentials.
+    pub fn check_link(&self, text: &str) -> Result<Link> {
+        let directory = self.accounts.current().ok_or_else(|| Error::unavailable("the peer is starting; try again"))?;
+        let opened = directory.session_key.as_ref().and_then(|key| links::open(key, text));
+        let (id, claims) = opened.ok_or_else(|| links::refused("is not valid"))?;
+        if claims.expire_at_seconds <= Timestamp::now().seconds {
+            return Err(links::refused("has expired"));
+        }
+        let user = match &claims.issuer {
+            None => (!self.has_users()).then_some(User::Anyone),
+            Some(issuer) => self.login_of(issuer, &directory).map(|login| User::Named(Arc::new(login))),
+        };
+        Ok(Link { id, claims, user: user.ok_or_else(|| links::refused("has ended with the login of its issuer"))? })
+    }
+
+    fn login_of(&self, issuer: &Issuer, directory: &Directory) -> Option<Login> {
+        let key = directory.session_key.as_ref()?;
+        let proof = issuer.proof();
+        let account = match &proof {
+            Proof::Socket => Arc::new(Account::new(issuer.name.clone(), Rights::ADMIN, AccountOrigin::Machine)),
+            Proof::ApiToken(_) => directory.user(&issuer.name)?.clone(),
+            Proof::Password | Proof::Session { .. } => {
+                let mut accounts = self.accounts_of(&issuer.name, Some(directory));
+                accounts.find(|account| account.fingerprint(key) == issuer.fingerprint)?.clone()
+            }
+        };
+        let may_upload = !account.is_suspended && account.rights.permission >= Permission::Pin;
+        let is_current = !is_revocable(&account, &proof) || self.accounts.is_current();
+        let rights = Rights { permission: Permission::Pin, is_tenant: true, names: Vec::new() };
+        let login = Login { account, proof, rights, is_current };
+        let is_valid = directory.still_allows(&login) && !directory.has_expired(&login, Timestamp::now().seconds);
+        (may_upload && is_valid).then_some(login)
     }
 
     /// Creates a token for `POST /token`. If the request was itself authenticated with such a token, the new one

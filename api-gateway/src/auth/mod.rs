@@ -12,6 +12,7 @@ mod directory;
 mod failure_log;
 mod follower;
 mod header;
+pub mod links;
 mod local;
 mod passwords;
 mod sessions;

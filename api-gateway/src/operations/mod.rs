@@ -70,6 +70,7 @@ pub struct Operations {
     accounts: Arc<Accounts>,
     uploads: add::AddContext,
     awaited_pins: fetching::AwaitedPins,
+    link_attempts: add::link::Attempts,
     /// Settings that must be equal on all peers. New peers get them with their invitation.
     shared_settings: Arc<[KeyValue]>,
     doctor: Doctor,
@@ -91,6 +92,7 @@ impl Operations {
         Operations {
             uploads,
             awaited_pins: Default::default(),
+            link_attempts: Default::default(),
             cluster,
             index,
             accounts,

@@ -78,12 +78,18 @@ fn line(access: &Access<'_>, now: OffsetDateTime) -> String {
     )
 }
 
-/// Removes the value of the parameter `api-auth` from a URL, because Kubo's command line sends credentials in it.
+/// Removes upload links from a URL, and the credentials that Kubo's command line sends in `api-auth`.
 fn without_credentials(target: &str) -> Cow<'_, str> {
-    const NAME: &str = "api-auth=";
-    let Some(start) = target.find(NAME).map(|at| at + NAME.len()) else { return Cow::Borrowed(target) };
-    let end = target[start..].find('&').map_or(target.len(), |length| start + length);
-    Cow::Owned(format!("{}-{}", &target[..start], &target[end..]))
+    const NAMES: [&str; 2] = ["api-auth", "upload-link"];
+    let end_of_name = |text: &str| {
+        let starts = NAMES.iter().flat_map(|name| ["=", "%3D", "%3d"].map(|sign| format!("{name}{sign}")));
+        starts.filter_map(|start| Some(text.find(&start)? + start.len())).min()
+    };
+    if !NAMES.iter().any(|name| target.contains(name)) {
+        return Cow::Borrowed(target);
+    }
+    let hide = |pair: &str| end_of_name(pair).map_or_else(|| pair.to_owned(), |end| format!("{}-", &pair[..end]));
+    Cow::Owned(target.split('&').map(hide).collect::<Vec<_>>().join("&"))
 }
 
 /// Writes lines until all senders have been dropped.
@@ -143,5 +149,9 @@ mod tests {
         let target = Uri::from_static("/api/v0/pin/ls?api-auth=bearer%3Asecret&type=all");
         let with_token = line(&Access { uri: &target, ..access }, now);
         assert!(with_token.contains("/api/v0/pin/ls?api-auth=-&type=all HTTP"), "{with_token}");
+        assert_eq!(
+            without_credentials("/upload?upload-link=a&upload-link%3Db"),
+            "/upload?upload-link=-&upload-link%3D-"
+        );
     }
 }

@@ -271,7 +271,7 @@ pub enum Command {
     Repin(Repin),
     /// Show the space that users and peers take up, the largest pins, and when the cluster will be full
     Usage,
-    /// List and cancel unfinished uploads
+    /// List and cancel unfinished uploads, and create upload links
     #[command(subcommand)]
     Uploads(Uploads),
     /// Fill the peers evenly, and spread copies over the failure domains

@@ -1,15 +1,19 @@
 //! The commands `ctl uploads …`.
 
+use std::time::Duration;
+
 use pinfold_common::Code;
 use pinfold_common::model::phrases::user_name;
 use pinfold_common::model::pin_filter::{Condition, selects};
 use pinfold_common::model::reservation::{State, charged_bytes, id_text, label, parse_id};
 use pinfold_common::time::Timestamp;
-use pinfold_proto::api::{CancelUploadRequest, ListUploadsRequest};
+use pinfold_proto::api::{CancelUploadRequest, CreateUploadLinkRequest, ListUploadsRequest};
 use pinfold_proto::types::{Pin, Reservation};
 use serde_json::json;
 
-use crate::cli::Encoding;
+use super::pin::options::PinOptions;
+use super::pin::{options, user_allocations};
+use crate::cli::{self, Encoding};
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, one_line, size_text};
 
@@ -24,17 +28,59 @@ pub enum Uploads {
         #[arg(value_name = "ID", required = true, value_parser = parse_id)]
         ids: Vec<u64>,
     },
+    /// Create a link with which somebody else, such as a web page, can make one upload in your name
+    Link(Box<Link>),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Link {
+    /// Maximum size of the upload, such as 20MB
+    #[arg(long, value_parser = cli::size, value_name = "SIZE")]
+    max_size: u64,
+    /// Time in which the upload must begin; at most 7d
+    #[arg(long, value_parser = cli::duration, default_value = "1h", value_name = "DURATION")]
+    lifetime: Duration,
+    /// URL at which the holder reaches the REST API of any peer. Without it, only the path of the link is printed
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// Put the uploaded files into a folder. Otherwise, the upload must be one file or one folder
+    #[arg(short, long)]
+    wrap_with_directory: bool,
+    /// Version of the CID
+    #[arg(long, default_value_t = 0, value_name = "0|1")]
+    cid_version: u32,
+    #[command(flatten)]
+    options: PinOptions,
 }
 
 pub async fn run(client: &Client, encoding: Encoding, command: Uploads) -> Outcome {
     match command {
         Uploads::Ls => ls(client, encoding).await,
+        Uploads::Link(arguments) => link(client, encoding, *arguments).await,
         Uploads::Rm { ids } => {
             for id in ids {
                 cancel(client, id).await?;
             }
             Ok(())
         }
+    }
+}
+
+async fn link(client: &Client, encoding: Encoding, arguments: Link) -> Outcome {
+    let request = CreateUploadLinkRequest {
+        max_bytes: arguments.max_size,
+        lifetime_seconds: arguments.lifetime.as_secs().max(1),
+        pin: Some(options(&arguments.options)?),
+        user_allocations: user_allocations(client, &arguments.options).await?,
+        wrap_with_directory: arguments.wrap_with_directory,
+        cid_version: arguments.cid_version,
+    };
+    let link = client.add().create_upload_link(request).await?.into_inner();
+    let url = arguments.url.map(|base| format!("{}{}", base.trim_end_matches('/'), link.path));
+    let expire_at = Timestamp::from_seconds(link.expire_at_seconds);
+    match encoding {
+        Encoding::Json => output::print_json(&json!({ "path": link.path, "url": url, "expire_at": expire_at })),
+        Encoding::Text => output::print(&format!("{}\n", url.unwrap_or(link.path))),
     }
 }
 

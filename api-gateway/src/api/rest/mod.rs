@@ -4,6 +4,7 @@
 
 mod add;
 mod events;
+mod links;
 mod monitor;
 mod names;
 mod openapi;
@@ -35,6 +36,7 @@ use crate::api::pipeline::{NoRoute, ResponseCounters, with_access_control};
 use crate::auth::{AccessControl, User};
 use crate::config::Config;
 use crate::operations::Operations;
+use crate::operations::add::link;
 
 pub struct Rest {
     operations: Operations,
@@ -70,7 +72,11 @@ impl Rest {
             self.finish(respond::document(status, to_go_json(&body)))
         };
         let routed = |request, user| self.routed(request, user);
-        let answer = with_access_control(&self.access_control, &self.cors, request, refuse, routed).await;
+        let answer = if request.uri().path() == link::PATH {
+            Box::pin(self.answer_link(request)).await
+        } else {
+            with_access_control(&self.access_control, &self.cors, request, refuse, routed).await
+        };
         self.responses.count(answer.status());
         answer
     }
@@ -123,6 +129,8 @@ impl Call<'_> {
             Route::AddPeer => self.add_peer(body).await,
             Route::RemovePeer { peer } => self.remove_peer(peer).await,
             Route::Add => self.add(body).await,
+            Route::CreateUploadLink => self.create_upload_link().await,
+            Route::UploadWithLink => Box::pin(self.upload_with_link(body)).await,
             Route::Allocations => self.allocations().await,
             Route::Allocation { cid } => self.allocation(cid).await,
             Route::StatusAll => self.status_all().await,

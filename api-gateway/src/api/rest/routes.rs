@@ -17,6 +17,8 @@ pub enum Route<'a> {
         peer: &'a str,
     },
     Add,
+    CreateUploadLink,
+    UploadWithLink,
     Allocations,
     Allocation {
         cid: &'a str,
@@ -130,6 +132,20 @@ const ADD_OPTIONS: &[&str] = &[
     "recursive",
     "hidden",
 ];
+const LINK_TERMS: &[&str] = &[
+    "max-size",
+    "lifetime",
+    "name",
+    "replication",
+    "replication-min",
+    "replication-max",
+    "user-allocations",
+    "expire-at",
+    "expire-in",
+    "meta-",
+    "cid-version",
+    "wrap-with-directory",
+];
 const CONDITIONS: &[&str] = &[
     "name",
     "name-prefix",
@@ -192,7 +208,7 @@ const fn delete(
     Entry { method: Method::DELETE, pattern, permission, parameters, route }
 }
 
-pub static ROUTES: [Entry; 41] = [
+pub static ROUTES: [Entry; 43] = [
     get("/id", READ, &[], |_| Route::Id),
     get("/version", READ, &[], |_| Route::Version),
     get("/health", None, &[], |_| Route::Health),
@@ -200,6 +216,8 @@ pub static ROUTES: [Entry; 41] = [
     post("/peers", ADMIN, &[], |_| Route::AddPeer),
     delete("/peers/{peer}", ADMIN, &[], |peer| Route::RemovePeer { peer }),
     post("/add", PIN, &[PIN_OPTIONS, ADD_OPTIONS], |_| Route::Add),
+    post("/upload-links", PIN, &[LINK_TERMS], |_| Route::CreateUploadLink),
+    post("/upload", None, &[&["upload-link"]], |_| Route::UploadWithLink),
     get("/allocations", READ, &[PAGE, &["filter", "consistent"]], |_| Route::Allocations),
     get("/allocations/{cid}", READ, &[PIN_OPTIONS, &["consistent"]], |cid| Route::Allocation { cid }),
     get("/pins", READ, &[LOCAL, PAGE, &["filter", "cids"]], |_| Route::StatusAll),

@@ -6,6 +6,7 @@ mod car;
 mod confirm;
 mod hash_only;
 mod importer;
+pub mod link;
 mod measure;
 mod memory;
 mod offered;

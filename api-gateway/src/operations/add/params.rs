@@ -7,6 +7,7 @@ use ipfs_unixfs::{Attributes, Chunker, CidFormat, FormatOptions, Layout, LinkLim
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::PinOptions;
 use pinfold_common::{Cid, Error, PeerId, Result};
+use pinfold_proto::consensus::UseLinkCall;
 use pinfold_proto::types::{Kept, Pin, Requester};
 
 /// The format of an upload.
@@ -71,6 +72,8 @@ pub struct AddParams {
     pub reports_change: bool,
     /// For a version of a name: the owner of the pin, in place of the user.
     pub holder: Option<Requester>,
+    /// The upload link that this upload uses up.
+    pub link: Option<UseLinkCall>,
 }
 
 /// How files become blocks. `cid_version` and `hash` are validated by `add`, because IPFS Cluster reports errors in them

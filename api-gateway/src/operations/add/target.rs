@@ -16,7 +16,7 @@ use pinfold_proto::connector::{
     UnfinishedUploadReply,
 };
 use pinfold_proto::consensus::{AllocateCall, PinCall};
-use pinfold_proto::consensus::{Consistency, ReserveCall, ReserveReply};
+use pinfold_proto::consensus::{Consistency, ReserveCall, ReserveReply, UseLinkCall, UseLinkReply};
 use pinfold_proto::types::PinInfo;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -64,6 +64,10 @@ pub trait Target: Send + Sync + 'static {
 
     async fn reserve(&self, _call: ReserveCall) -> Result<ReserveReply> {
         Ok(ReserveReply { allowed_bytes: u64::MAX, has_ended: false })
+    }
+
+    async fn use_link(&self, _call: UseLinkCall) -> Result<UseLinkReply> {
+        Err(Error::internal("upload links need a cluster"))
     }
 
     /// Returns the entry of the pinset for a CID.
@@ -114,6 +118,10 @@ impl Target for Cluster {
 
     async fn reserve(&self, request: ReserveCall) -> Result<ReserveReply> {
         call("check the quota", WRITE_DEADLINE, self.space().reserve(traced(request))).await
+    }
+
+    async fn use_link(&self, request: UseLinkCall) -> Result<UseLinkReply> {
+        call("check the upload link", WRITE_DEADLINE, self.space().use_link(traced(request))).await
     }
 
     async fn find_pin(&self, cid: &Cid) -> Result<Option<pinfold_proto::types::Pin>> {

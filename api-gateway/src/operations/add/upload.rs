@@ -324,6 +324,17 @@ impl<'a> Upload<'a> {
         Ok(done)
     }
 
+    /// Fails if the destinations must not keep the content. `others` are further roots.
+    async fn admit(&mut self, root: &Cid, others: &[Cid]) -> Result<()> {
+        if let Some(link) = &self.params.link {
+            super::link::claim(self.context.target.as_ref(), link, root, others).await?;
+        }
+        match self.reservation.as_mut().filter(|_| self.no_pin) {
+            Some(reservation) => reservation.charge_unpinned().await,
+            None => Ok(()),
+        }
+    }
+
     /// Waits until the destinations have stored the blocks on disk, and pins the roots.
     async fn store_and_pin(mut self, mut roots: Vec<Cid>, dag: Dag) -> Result<Done> {
         let options = self.options();
@@ -339,10 +350,7 @@ impl<'a> Upload<'a> {
             ));
         }
 
-        if self.no_pin
-            && let Some(reservation) = &mut self.reservation
-            && let Err(refusal) = reservation.charge_unpinned().await
-        {
+        if let Err(refusal) = self.admit(&root, &roots).await {
             drop(sink);
             self.discard().await;
             return Err(refusal);
@@ -382,6 +390,7 @@ impl<'a> Upload<'a> {
         let upload = types::Upload {
             receivers: receivers.iter().map(|receiver| receiver.peer.to_bytes()).collect(),
             complete,
+            only_adds: self.params.link.is_some(),
             measured: is_counted || dag_bytes.is_some(),
             size_bytes: dag_bytes.unwrap_or((self.size.bytes + self.skipped_bytes) / (roots.len() as u64 + 1)),
             ..self.reservation.as_ref().map(Reservation::for_pin).unwrap_or_default()

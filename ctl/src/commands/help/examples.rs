@@ -93,6 +93,7 @@ const EXAMPLES: &[&str] = &[
     "ctl token ls",
     "ctl token revoke 3f9a0c51d2e7",
     "ctl up --peers 3",
+    "ctl uploads link --max-size 20MB --lifetime 10m --url https://pins.example.org",
     "ctl uploads ls",
     "ctl uploads rm 3f9a0c51d2e7b844",
     "ctl usage",

@@ -53,6 +53,13 @@ impl add_server::Add for AddApi {
         Ok(Response::new(self.0.cancel_upload(&user_of(&request)?, request.get_ref().id).await?))
     }
 
+    async fn create_upload_link(
+        &self,
+        request: Request<api::CreateUploadLinkRequest>,
+    ) -> Result<Response<api::UploadLink>, Status> {
+        Ok(Response::new(self.0.create_upload_link(&user_of(&request)?, request.into_inner()).await?))
+    }
+
     type UploadStream = upload::Replies;
 
     async fn upload(

@@ -1,0 +1,133 @@
+//! Upload links carry their terms and their issuer, encrypted with a key that all peers share. Nothing is stored when one is
+//! issued, and its holder learns nothing from it.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use pinfold_common::{Code, Error, Result};
+use pinfold_proto::api::CreateUploadLinkRequest;
+use prost::Message as _;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac;
+
+use super::user::{Proof, User};
+
+/// Proxies accept URLs of about 8 KiB.
+const MAX_TEXT_BYTES: usize = 4096;
+const ID_BYTES: usize = 16;
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Claims {
+    #[prost(message, required, tag = 1)]
+    pub terms: CreateUploadLinkRequest,
+    #[prost(int64, tag = 2)]
+    pub expire_at_seconds: i64,
+    /// Of the replicated state.
+    #[prost(uint64, tag = 3)]
+    pub lineage: u64,
+    /// Absent if the cluster had no users.
+    #[prost(message, optional, tag = 4)]
+    pub issuer: Option<Issuer>,
+}
+
+/// A login, without its secret.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Issuer {
+    #[prost(string, tag = 1)]
+    pub(super) name: String,
+    /// See `Account::fingerprint`.
+    #[prost(string, tag = 2)]
+    pub(super) fingerprint: String,
+    #[prost(string, optional, tag = 3)]
+    token: Option<String>,
+    #[prost(string, optional, tag = 4)]
+    session: Option<String>,
+    #[prost(int64, tag = 5)]
+    session_end: i64,
+    #[prost(bool, tag = 6)]
+    is_local: bool,
+}
+
+impl Issuer {
+    pub fn of(user: &User, session_key: &hmac::Key) -> Option<Issuer> {
+        let User::Named(login) = user else { return None };
+        let fingerprint = login.account.fingerprint(session_key);
+        let issuer = Issuer { name: login.account.name.clone(), fingerprint, ..Issuer::default() };
+        Some(match login.proof.clone() {
+            Proof::Password => issuer,
+            Proof::ApiToken(id) => Issuer { token: Some(id), ..issuer },
+            Proof::Session { id, end } => Issuer { session: Some(id), session_end: end, ..issuer },
+            Proof::Socket => Issuer { is_local: true, ..issuer },
+        })
+    }
+
+    pub(super) fn proof(&self) -> Proof {
+        match (self.token.clone(), self.session.clone()) {
+            (Some(id), _) => Proof::ApiToken(id),
+            (None, Some(id)) => Proof::Session { id, end: self.session_end },
+            (None, None) if self.is_local => Proof::Socket,
+            (None, None) => Proof::Password,
+        }
+    }
+}
+
+/// A valid link.
+pub struct Link {
+    pub id: Vec<u8>,
+    pub claims: Claims,
+    /// The issuer, with the rights of a tenant. Use it for nothing but the upload.
+    pub user: User,
+}
+
+pub(super) fn refused(why: &str) -> Error {
+    Error::new(Code::PermissionDenied, format!("the upload link {why}; ask for a new one"))
+}
+
+/// Each link has its own key, so all can have the same nonce.
+fn cipher(session_key: &hmac::Key, id: &[u8]) -> Option<(LessSafeKey, Nonce)> {
+    let key = hmac::sign(session_key, &[b"upload link ", id].concat());
+    let key = UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).ok()?;
+    Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN])))
+}
+
+pub fn seal(session_key: &hmac::Key, claims: &Claims) -> Result<String> {
+    let id: [u8; ID_BYTES] = rand::random();
+    let mut sealed = claims.encode_to_vec();
+    cipher(session_key, &id)
+        .and_then(|(key, nonce)| key.seal_in_place_append_tag(nonce, Aad::empty(), &mut sealed).ok())
+        .ok_or_else(|| Error::internal("cannot encrypt the upload link"))?;
+    let text = URL_SAFE_NO_PAD.encode([&id[..], &sealed].concat());
+    if text.len() > MAX_TEXT_BYTES {
+        return Err(Error::invalid(format!("the link would be longer than {MAX_TEXT_BYTES} bytes; use less metadata")));
+    }
+    Ok(text)
+}
+
+/// Returns the ID and the claims. The caller must check the expiry and the issuer.
+pub(super) fn open(session_key: &hmac::Key, text: &str) -> Option<(Vec<u8>, Claims)> {
+    let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+    let (id, sealed) = bytes.split_at_mut_checked(ID_BYTES)?;
+    let (key, nonce) = cipher(session_key, id)?;
+    let plain = key.open_in_place(nonce, Aad::empty(), sealed).ok()?;
+    Some((id.to_vec(), Claims::decode(&*plain).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unchanged_link_of_the_same_cluster_opens() {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &[1; 32]);
+        let claims = Claims { expire_at_seconds: 7, ..Claims::default() };
+        let text = seal(&key, &claims).unwrap();
+        assert_eq!(open(&key, &text).unwrap().1, claims);
+        assert_ne!(seal(&key, &claims).unwrap(), text);
+
+        assert!(open(&hmac::Key::new(hmac::HMAC_SHA256, &[2; 32]), &text).is_none());
+        for at in 0..text.len() {
+            let other = if &text[at..=at] == "A" { "Q" } else { "A" };
+            assert!(open(&key, &format!("{}{other}{}", &text[..at], &text[at + 1..])).is_none());
+            assert!(open(&key, &text[..at]).is_none());
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Upload links. The holder of a link can make one upload in the name of its issuer.
+//!
+//! The first attempt that arrives completely decides the content. A later one with the same content gets the same answer,
+//! because the first answer may have been lost.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use futures::{Stream, StreamExt as _};
+use parking_lot::Mutex;
+use pinfold_common::ids::peers_from_bytes;
+use pinfold_common::model::pin::{MAX_USER_ALLOCATIONS, PinOptions};
+use pinfold_common::rpc::channel::call;
+use pinfold_common::shutdown::Shutdown;
+use pinfold_common::time::Timestamp;
+use pinfold_common::{Cid, Code, Error, Result};
+use pinfold_proto::Permission;
+use pinfold_proto::api::{CreateUploadLinkRequest, UploadLink};
+use pinfold_proto::consensus::change_accounts_call::Change;
+use pinfold_proto::consensus::{Consistency, PositionCall, UseLinkCall};
+use tokio::sync::mpsc;
+
+use super::hash_only::HashOnly;
+use super::{AddContext, AddParams, Input, Placing, Shape, Target, add};
+use crate::auth::User;
+use crate::auth::links::{self, Claims, Issuer, Link};
+use crate::cluster::READ_DEADLINE;
+use crate::operations::{Operations, audit};
+
+pub const PATH: &str = "/upload";
+/// The access log leaves out the value of this parameter.
+pub const PARAMETER: &str = "upload-link";
+/// Begins the message for an upload above the maximum size.
+pub const TOO_LARGE: &str = "the upload is larger than its link allows";
+/// What the paths and the headers of an upload may add to its maximum size.
+const MAX_OVERHEAD_BYTES: u64 = 4 << 20;
+/// Approximate size of a link in a folder, without its name.
+const ENTRY_BYTES: usize = 64;
+const DEFAULT_LIFETIME_SECONDS: u64 = 3600;
+const MAX_LIFETIME_SECONDS: u64 = 7 * 24 * 3600;
+
+/// The running attempt of each link at this gateway.
+#[derive(Clone, Default)]
+pub struct Attempts(Arc<Mutex<HashMap<Vec<u8>, Weak<Shutdown>>>>);
+
+impl Attempts {
+    /// Stops the earlier attempt, whose connection may be dead. The result is triggered by the next one.
+    fn begin(&self, link: &[u8]) -> Arc<Shutdown> {
+        let attempt = Arc::new(Shutdown::new());
+        let mut all = self.0.lock();
+        all.retain(|_, attempt| attempt.strong_count() > 0);
+        if let Some(earlier) = all.insert(link.to_vec(), Arc::downgrade(&attempt)).and_then(|weak| weak.upgrade()) {
+            earlier.trigger();
+        }
+        attempt
+    }
+}
+
+impl Operations {
+    pub async fn create_upload_link(&self, user: &User, terms: CreateUploadLinkRequest) -> Result<UploadLink> {
+        user.require_own(Permission::Pin)?;
+        let params = params_of(&terms)?;
+        let expire_at_seconds = Timestamp::now().seconds + lifetime_of(&terms)?;
+        if !params.pin.expire_at.is_unset() && params.pin.expire_at.seconds <= expire_at_seconds {
+            return Err(Error::invalid("the pin would expire before the link; shorten the lifetime of the link"));
+        }
+        // The holder could do nothing about options that the cluster refuses.
+        self.uploads.target.allocate(&params.pin, &params.placing.user_allocations, 0).await?;
+
+        let session_key = || self.accounts.current().and_then(|directory| directory.session_key.clone());
+        if session_key().is_none() {
+            self.change_accounts(Change::CreateSessionKey(true)).await?;
+        }
+        let key = session_key().ok_or_else(|| Error::unavailable("the key for upload links is not known yet"))?;
+        let request = PositionCall { consistency: Consistency::Local.into() };
+        let lineage = call("identify the state", READ_DEADLINE, self.cluster.pins().position(request)).await?.lineage;
+        let text = links::seal(&key, &Claims { terms, expire_at_seconds, lineage, issuer: Issuer::of(user, &key) });
+        audit::record(user, "create an upload link", &params.pin.name, &text);
+        let text = text?;
+        Ok(UploadLink { path: format!("{PATH}?{PARAMETER}={text}"), expire_at_seconds })
+    }
+
+    /// Returns the root. `request_bytes` is 0 if the size of the request is unknown.
+    pub async fn upload_with_link(
+        &self,
+        link: &Link,
+        request_bytes: u64,
+        input: impl Stream<Item = Result<Input>> + Send + Unpin,
+    ) -> Result<Cid> {
+        link.user.require_own(Permission::Pin).map_err(for_holder)?;
+        let max_bytes = link.claims.terms.max_bytes;
+        if request_bytes > max_bytes.saturating_add(MAX_OVERHEAD_BYTES) {
+            return Err(too_large(max_bytes));
+        }
+        let attempt = self.link_attempts.begin(&link.id);
+        let uploading = self.store_for_link(link, request_bytes, limited(input, max_bytes));
+        let replaced = || Err(Error::invalid("another upload with the same link has begun"));
+        let uploaded = attempt.race(uploading).await.unwrap_or_else(replaced);
+        let root = uploaded.as_ref().map(Cid::to_string).unwrap_or_default();
+        audit::record(&link.user, "add with an upload link", &root, &uploaded);
+        uploaded.map_err(for_holder)
+    }
+
+    async fn store_for_link(
+        &self,
+        link: &Link,
+        request_bytes: u64,
+        input: impl Stream<Item = Result<Input>> + Send + Unpin,
+    ) -> Result<Cid> {
+        let Claims { expire_at_seconds, lineage, .. } = link.claims;
+        let identity = UseLinkCall { id: link.id.clone(), expire_at_seconds, lineage, ..UseLinkCall::default() };
+        let mut params = params_of(&link.claims.terms)?;
+        params.placing.expected_bytes = request_bytes;
+        let context = self.uploads.for_next_upload(&link.user);
+
+        let earlier = context.target.use_link(identity.clone()).await?;
+        if earlier.is_pinned {
+            // The issuer may have removed the pin since, and it must not come back.
+            let context = AddContext { target: Arc::new(HashOnly), ..context };
+            let root = add_silently(&context, AddParams { no_pin: true, ..params }, input).await?;
+            return check_same(&earlier.root, &root).map(|()| root);
+        }
+        let root = add_silently(&context, AddParams { link: Some(identity.clone()), ..params }, input).await?;
+        context.target.use_link(UseLinkCall { root: root.to_bytes(), is_pinned: true, ..identity }).await?;
+        Ok(root)
+    }
+}
+
+/// Binds a link to the root of its upload. `others` are further roots.
+pub(super) async fn claim(target: &dyn Target, link: &UseLinkCall, root: &Cid, others: &[Cid]) -> Result<()> {
+    if !others.is_empty() {
+        return Err(Error::invalid("this upload link takes one file or one folder"));
+    }
+    check_same(&target.use_link(UseLinkCall { root: root.to_bytes(), ..link.clone() }).await?.root, root)
+}
+
+fn check_same(recorded: &[u8], root: &Cid) -> Result<()> {
+    if recorded != root.to_bytes() {
+        return Err(Error::new(Code::PermissionDenied, "the upload link has been used; ask for a new one"));
+    }
+    Ok(())
+}
+
+async fn add_silently(
+    context: &AddContext,
+    params: AddParams,
+    input: impl Stream<Item = Result<Input>> + Send + Unpin,
+) -> Result<Cid> {
+    let (output, mut events) = mpsc::channel(1);
+    let discarding = async { while events.recv().await.is_some() {} };
+    Ok(tokio::join!(add(context, params, input, output), discarding).0?.root)
+}
+
+fn lifetime_of(terms: &CreateUploadLinkRequest) -> Result<i64> {
+    match terms.lifetime_seconds {
+        0 => Ok(DEFAULT_LIFETIME_SECONDS.cast_signed()),
+        seconds @ 1..=MAX_LIFETIME_SECONDS => Ok(seconds.cast_signed()),
+        _ => Err(Error::invalid("the lifetime of an upload link is at most 7 days")),
+    }
+}
+
+fn params_of(terms: &CreateUploadLinkRequest) -> Result<AddParams> {
+    if terms.max_bytes == 0 {
+        return Err(Error::invalid("an upload link needs a maximum size above 0"));
+    }
+    if terms.user_allocations.len() > MAX_USER_ALLOCATIONS {
+        return Err(Error::invalid(format!("user_allocations: more than {MAX_USER_ALLOCATIONS}")));
+    }
+    let shape =
+        Shape { cid_version: terms.cid_version, wrap_with_directory: terms.wrap_with_directory, ..Shape::default() };
+    shape.cid_format()?;
+    Ok(AddParams {
+        shape,
+        pin: PinOptions::try_from(terms.pin.clone().unwrap_or_default())?,
+        placing: Placing { user_allocations: peers_from_bytes(&terms.user_allocations)?, ..Placing::default() },
+        description: "upload link".to_owned(),
+        ..AddParams::default()
+    })
+}
+
+fn too_large(max_bytes: u64) -> Error {
+    Error::invalid(format!("{TOO_LARGE}: {max_bytes} bytes"))
+}
+
+fn limited(
+    input: impl Stream<Item = Result<Input>> + Unpin,
+    max_bytes: u64,
+) -> impl Stream<Item = Result<Input>> + Unpin {
+    let size_of_path = |path: &[u8]| path.len() + ENTRY_BYTES * path.split(|byte| *byte == b'/').count();
+    let mut data_bytes = 0;
+    let mut path_bytes = 0;
+    input.map(move |input| {
+        let input = input?;
+        match &input {
+            Input::Data(data) => data_bytes += data.len() as u64,
+            Input::Directory { path, .. } | Input::File { path, .. } => path_bytes += size_of_path(path) as u64,
+            Input::Symlink { path, target, .. } => path_bytes += (size_of_path(path) + target.len()) as u64,
+            Input::EndOfFile => {}
+        }
+        let fits = data_bytes + path_bytes.saturating_sub(MAX_OVERHEAD_BYTES) <= max_bytes;
+        if fits { Ok(input) } else { Err(too_large(max_bytes)) }
+    })
+}
+
+/// The holder of a link is a stranger, and must learn nothing about its issuer or the peers.
+fn for_holder(error: Error) -> Error {
+    if matches!(error.code, Code::InvalidArgument | Code::PermissionDenied) {
+        return error;
+    }
+    tracing::warn!(%error, "an upload with a link has failed");
+    if matches!(error.code, Code::OverQuota | Code::StorageFull) {
+        return Error::new(error.code, "there is no space for the upload");
+    }
+    Error::new(error.code, "the upload could not be stored; try again with the same link")
+}
