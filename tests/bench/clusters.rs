@@ -108,7 +108,8 @@ pub async fn start_of(
     ipfs: Ipfs,
     settings: Overrides,
 ) -> Result<Cluster, BenchError> {
-    let options = Options { folder, peers, ipfs, replication: None, ports: PortPlan::Free, programs, settings };
+    let options =
+        Options { folder, peers, ipfs, as_kubo: false, replication: None, ports: PortPlan::Free, programs, settings };
     let tell: MessageHandler = Arc::new(|service, message| eprintln!("{service}: {message}"));
     let cluster = Cluster::start(options, tell).await?;
     cluster.wait_ready(TIMEOUT, |_, _| {}).await?;

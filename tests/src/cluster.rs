@@ -83,6 +83,7 @@ impl TestCluster {
             folder: folder.path().to_owned(),
             peers,
             ipfs,
+            as_kubo: false,
             replication: None,
             ports: PortPlan::Free,
             programs,

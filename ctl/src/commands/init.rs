@@ -21,6 +21,7 @@ use super::{config, invited};
 use crate::cli::Global;
 use crate::client::{Failure, Outcome};
 use crate::local::LocalError;
+use crate::local::as_kubo;
 use crate::local::cluster::addresses;
 use crate::local::network::{self, Exposure, Network};
 use crate::local::peer::describe_addresses;
@@ -70,8 +71,11 @@ pub struct Init {
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Machine {
     /// Type of IPFS node: kubo or embedded
-    #[arg(long, default_value = "kubo")]
+    #[arg(long, default_value = "kubo", default_value_if("as_kubo", "true", "embedded"))]
     pub ipfs: String,
+    /// Stand in for Kubo, with the embedded node: Kubo's API is on port 5001, and reads fetch from the IPFS network
+    #[arg(long, conflicts_with = "witness")]
+    pub as_kubo: bool,
     /// Room or site of this machine. The copies of a pin are spread over the zones
     #[arg(long, value_name = "NAME")]
     pub zone: Option<String>,
@@ -290,6 +294,12 @@ fn keys(new: NewPeer<'_>) -> Outcome<Overrides> {
     keys.push(("ipfs.embedded.collect_automatically", json!(true)));
     if machine.ipfs == "embedded" {
         keys.extend(network::ways_in());
+    }
+    if machine.as_kubo {
+        if machine.ipfs != "embedded" {
+            return Err(Failure::local("reading --ipfs", as_kubo::NEEDS_EMBEDDED));
+        }
+        keys.extend(as_kubo::settings(&ports));
     }
     if !founders.is_empty() {
         let peers: Outcome<Vec<String>> = founders.iter().map(|text| peer_id_of(text)).collect();

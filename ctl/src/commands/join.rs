@@ -12,6 +12,7 @@ use super::{config, invited};
 use crate::cli::Global;
 use crate::client::{Failure, Outcome};
 use crate::commands::init::Machine;
+use crate::local::as_kubo;
 use crate::output;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -54,6 +55,9 @@ pub fn run(global: &Global, arguments: Join) -> Outcome {
         let Machine { zone, data, capacity, .. } = &arguments.machine;
         if zone.is_some() || data.is_some() || capacity.is_some() {
             output::note("--zone, --data and --capacity apply only to a new peer; use `ctl config set` for this one");
+        }
+        if arguments.machine.as_kubo && !as_kubo::is_on(&file) {
+            output::note(as_kubo::ONLY_FOR_NEW_PEERS);
         }
         if !invited::is_member(&folder) {
             as_owner_of(&folder, || invited::plan_join(&folder, &invitation)).map_err(failed)?;

@@ -79,6 +79,7 @@ pub async fn run(global: &Global, arguments: Mirror) -> Outcome {
     let folder = std::path::absolute(&arguments.folder).map_err(|error| Failure::local("reading --folder", error))?;
     let settings = settings(&arguments, &folder, &path)?;
     let options = Options {
+        as_kubo: false,
         folder,
         peers: 1,
         ipfs: Ipfs::EmbeddedOnline(Network::Public),

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use pinfold_common::config::{Args, File};
 use pinfold_common::formats::gateway_url;
+use pinfold_common::program::optional_port::IPFS_PROXY;
 use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::api;
@@ -19,7 +20,7 @@ use crate::local::cluster::{Cluster, Ipfs, Options, PortPlan};
 use crate::local::network::{self, Network};
 use crate::local::peer::Peer;
 use crate::local::service::MessageHandler;
-use crate::local::{LocalError, Programs};
+use crate::local::{LocalError, Programs, as_kubo};
 use crate::output;
 
 /// Maximum time until all peers are ready. A start usually takes about a second.
@@ -43,6 +44,9 @@ pub struct Up {
     /// What the embedded nodes of new peers do on the IPFS network [default: fetch]
     #[arg(long, conflicts_with = "offline")]
     pub network: Option<Network>,
+    /// Let new peers stand in for Kubo: its API is on port 5001, and reads fetch from the IPFS network
+    #[arg(long)]
+    pub as_kubo: bool,
     /// Default number of copies of each pin [default: 2, or 1 for a single peer]
     #[arg(long, value_name = "N")]
     pub replication: Option<u16>,
@@ -59,11 +63,15 @@ pub async fn run(arguments: Up) -> Outcome {
     let started = Instant::now();
     let folder = std::path::absolute(&arguments.folder).map_err(|error| Failure::local("reading --folder", error))?;
     let ipfs = Ipfs::parse(&arguments.ipfs, arguments.peers, arguments.offline, arguments.network).map_err(failed)?;
+    if arguments.as_kubo && arguments.ipfs != "embedded" {
+        return Err(Failure::local("reading --ipfs", as_kubo::NEEDS_EMBEDDED));
+    }
     let programs = Programs::find();
     let options = Options {
         folder,
         peers: arguments.peers,
         ipfs,
+        as_kubo: arguments.as_kubo,
         replication: arguments.replication,
         ports: PortPlan::Offset(arguments.port_offset),
         programs: programs.clone(),
@@ -147,6 +155,11 @@ async fn description(cluster: &Cluster, programs: &Programs, took: Duration) -> 
     let mut text = format!("{} ready after {:.1} s\n", output::count(cluster.peers.len(), "peer"), took.as_secs_f64());
     let Some(first) = cluster.peers.first() else { return text };
     let _ = writeln!(text, "\nWeb page:              {}", first.url());
+    if let Some(address) = kubo_api(&first.folder) {
+        let _ = writeln!(text, "Kubo's API:            {address}");
+    } else if cluster.options.as_kubo {
+        output::note(as_kubo::ONLY_FOR_NEW_PEERS);
+    }
     let mut commands = Vec::new();
     if let Some(folder) = programs.folder() {
         commands.push(format!("export PATH=\"{}:$PATH\"", folder.display()));
@@ -165,6 +178,12 @@ async fn description(cluster: &Cluster, programs: &Programs, took: Duration) -> 
     let ipfs = describe_ipfs(&first.folder, &cluster.options.ipfs);
     let _ = writeln!(text, "IPFS: {ipfs}\nCtrl-C stops the cluster.");
     text
+}
+
+/// `None` unless the peer stands in for Kubo.
+fn kubo_api(folder: &Path) -> Option<String> {
+    let file = File::load(&Args { folder: Some(folder.to_owned()), ..Args::default() }).ok().filter(as_kubo::is_on)?;
+    file.multiaddrs(IPFS_PROXY).ok()?.last().map(ToString::to_string)
 }
 
 /// Describes the IPFS nodes. Existing peers keep their settings, so the options of this run may not apply to them.

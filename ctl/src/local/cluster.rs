@@ -15,9 +15,9 @@ use serde_json::json;
 
 use super::network::{self, Exposure, Network};
 use super::peer::Peer;
-use super::ports::Ports;
+use super::ports::{Ports, check_port};
 use super::service::{MessageHandler, Service};
-use super::{LocalError, Programs, Result, kubo};
+use super::{LocalError, Programs, Result, as_kubo, kubo};
 
 /// Interval between checks for peers that were removed from the cluster.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -76,6 +76,8 @@ pub struct Options {
     pub folder: PathBuf,
     pub peers: u16,
     pub ipfs: Ipfs,
+    /// Whether new peers stand in for Kubo.
+    pub as_kubo: bool,
     pub replication: Option<u16>,
     pub ports: PortPlan,
     pub programs: Programs,
@@ -194,6 +196,9 @@ fn check_ports(options: &Options, folders: &[PathBuf]) -> Result<PortPlan> {
     for ((index, existing), folder) in (0..options.peers).zip(offsets).zip(folders) {
         let ports = Ports::of(index, existing.unwrap_or(offset))?;
         ports.check_free_except(index, &unnamed_ports(&ports, folder)?)?;
+        if options.as_kubo && existing.is_none() {
+            check_port(index, ports.kubo_rpc)?;
+        }
     }
     Ok(PortPlan::Offset(offset))
 }
@@ -270,6 +275,9 @@ fn prepare(options: &Options, plan: &PortPlan, index: u16, folder: &Path, secret
         Ipfs::RunningKubo(list) => {
             keys.push(("ipfs_connector.ipfshttp.node_multiaddress", json!(list[usize::from(index)])));
         }
+    }
+    if options.as_kubo {
+        keys.extend(as_kubo::settings(&ports));
     }
     keys.extend(options.settings.iter().cloned());
     if !folder.join(IDENTITY_FILE).is_file() {

@@ -1,6 +1,7 @@
 //! Runs peers on this machine, each as four supervised service processes. Used by `ctl daemon` for one peer, and by
 //! `ctl up` and the tests for whole clusters.
 
+pub mod as_kubo;
 pub mod cluster;
 pub mod kubo;
 pub mod network;

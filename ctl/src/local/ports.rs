@@ -133,20 +133,21 @@ impl Ports {
     pub fn check_free_except(&self, index: u16, unused: &[u16]) -> Result<()> {
         let Ports { gateway, pinning, ipfs_proxy, consensus, monitor, connector, ipfs_gateway, metrics, .. } = *self;
         let others = [gateway, pinning, ipfs_proxy, consensus, monitor, connector, ipfs_gateway];
-        for port in others.into_iter().chain(metrics).filter(|port| !unused.contains(port)) {
-            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-            if let Err(error) = TcpListener::bind(address) {
-                return Err(LocalError::new(match error.kind() {
-                    std::io::ErrorKind::AddrInUse => format!(
-                        "port {port} of peer {index} is in use by another program: stop that program, or choose other \
-                         ports with --port-offset"
-                    ),
-                    _ => format!("port {port} of peer {index} cannot be used: {error}"),
-                }));
-            }
-        }
-        Ok(())
+        let mut used = others.into_iter().chain(metrics).filter(|port| !unused.contains(port));
+        used.try_for_each(|port| check_port(index, port))
     }
+}
+
+/// Fails if a port of peer `index` is in use.
+pub fn check_port(index: u16, port: u16) -> Result<()> {
+    let Err(error) = TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))) else { return Ok(()) };
+    Err(LocalError::new(match error.kind() {
+        std::io::ErrorKind::AddrInUse => format!(
+            "port {port} of peer {index} is in use by another program: stop that program, or choose other ports with \
+             --port-offset"
+        ),
+        _ => format!("port {port} of peer {index} cannot be used: {error}"),
+    }))
 }
 
 #[cfg(test)]
