@@ -10,6 +10,7 @@ use pinfold_common::model::pin::PinMode;
 use pinfold_common::server_address::ServerAddress;
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::{Found, http};
 use crate::client::{Failure, Outcome};
@@ -29,6 +30,8 @@ pub struct Kubo {
     /// The pin modes that are still to be listed, the next one last.
     modes: Vec<PinMode>,
     running: Option<Lines>,
+    /// Listed after the pins of the node.
+    added: Option<Found>,
 }
 
 #[derive(Deserialize)]
@@ -96,9 +99,9 @@ impl Kubo {
             addresses: Vec::new(),
             modes: vec![PinMode::Direct, PinMode::Recursive],
             running: None,
+            added: None,
         };
-        let answer = kubo.call("id").await.map_err(failed)?;
-        let identity: Identity = answer.json().await.map_err(|error| failed(root_cause(&error)))?;
+        let identity: Identity = kubo.json("id").await.map_err(failed)?;
         kubo.addresses = identity.addresses.unwrap_or_default();
         // Put loopback addresses last. IPFS nodes try only the first few addresses, and loopback addresses work only on
         // this machine.
@@ -125,6 +128,15 @@ impl Kubo {
         }
     }
 
+    pub async fn json<T: DeserializeOwned>(&self, command: &str) -> Result<T, String> {
+        self.call(command).await?.json().await.map_err(|error| root_cause(&error).to_string())
+    }
+
+    /// Lists this content as if the node had pinned it.
+    pub fn add_pin(&mut self, cid: String, name: &str) {
+        self.added = Some(Found { cid, name: name.to_owned(), origins: self.addresses.clone(), ..Found::default() });
+    }
+
     async fn stream(&self, command: &str) -> Result<Body, String> {
         let answer: ::http::Response<reqwest::Body> = self.call(command).await?.into();
         Ok(Body(answer.into_body()))
@@ -148,7 +160,7 @@ impl Kubo {
                     return Ok(Some(page));
                 }
             }
-            let Some(mode) = self.modes.pop() else { return Ok(None) };
+            let Some(mode) = self.modes.pop() else { return Ok(self.added.take().map(|pin| vec![pin])) };
             let body =
                 self.stream(&format!("pin/ls?type={}&stream=true&names=true", mode.name())).await.map_err(failed)?;
             self.running = Some(Lines { mode, body, received: BytesMut::new() });

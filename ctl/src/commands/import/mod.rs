@@ -3,6 +3,7 @@
 //! The command reads the list of pins page by page, and pins each page before it reads the next one. It is safe to
 //! repeat an interrupted command, because pins that already exist in the cluster keep their options.
 
+mod besides_pins;
 mod copy;
 mod http;
 mod kubo;
@@ -30,6 +31,7 @@ use super::pin::find;
 use crate::cli;
 use crate::cli::Encoding;
 use crate::client::{Client, Outcome};
+use crate::output;
 
 const PARALLEL_LOOKUPS: usize = 16;
 
@@ -74,6 +76,9 @@ pub struct ImportKubo {
     /// command
     #[arg(long)]
     pub no_copy: bool,
+    /// Also pin the root of the node's mutable files (`ipfs files`), in which IPFS Desktop keeps everything
+    #[arg(long)]
+    pub files: bool,
     /// File that contains the access token, if the Kubo node requires one (API.Authorizations)
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
@@ -136,13 +141,18 @@ impl PinProvider {
 }
 
 pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcome {
+    let mut left_behind = Vec::new();
     let (mut provider, options) = match command {
         Import::Service(arguments) => {
             let service = Service::new(&arguments.url, arguments.token_file.as_deref(), arguments.before)?;
             (PinProvider::Service(service), arguments.options)
         }
         Import::Kubo(arguments) => {
-            let kubo = Kubo::connect(&arguments.address, arguments.token_file.as_deref()).await?;
+            let mut kubo = Kubo::connect(&arguments.address, arguments.token_file.as_deref()).await?;
+            if arguments.files {
+                besides_pins::include_files(&mut kubo).await?;
+            }
+            left_behind = besides_pins::left_behind(&kubo, arguments.files).await;
             let copies_content = !arguments.no_copy && !arguments.options.dry_run;
             (PinProvider::Kubo { kubo, copies_content }, arguments.options)
         }
@@ -155,7 +165,9 @@ pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcom
         bulk.track_content()?;
     }
     let work = import_all(client, &mut provider, &options, &mut bulk).await;
-    bulk.finish(work)
+    let outcome = bulk.finish(work);
+    left_behind.into_iter().for_each(output::note);
+    outcome
 }
 
 async fn import_all(
