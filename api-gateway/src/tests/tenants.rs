@@ -24,7 +24,7 @@ const REST: Table = Table {
         POST /pins/ipfs/{path}, POST /pins/ipns/{path}, POST /pins/ipld/{path}, DELETE /pins/ipfs/{path},
         DELETE /pins/ipns/{path}, DELETE /pins/ipld/{path}, GET /search, GET /usage, GET /events, GET /names,
         GET /names/{name}, POST /names/{name}, DELETE /names/{name}, POST /names/{name}/rollback,
-        POST /names/{name}/promote,
+        POST /names/{name}/promote, POST /upload-links, POST /upload,
         POST /names/{name}/settings, GET /health/bandwidth",
     closed: "GET /id, GET /peers, GET /health/graph, GET /health/alerts, GET /monitor/metrics,
         GET /health/findings, GET /health/survival,
@@ -40,17 +40,18 @@ const PINNING: Table = Table {
 const PROXY: Table = Table {
     open: "add, block/put, dag/import, dag/put, pin/add, pin/ls, pin/rm, pin/update, pin/verify, key/gen, key/list, key/ls,
         name/publish, name/resolve, block/get, block/stat, cat, dag/export, dag/get, dag/resolve, dag/stat, files/stat,
-        get, ls, refs, repo/version, resolve, version",
+        get, ls, refs, repo/version, resolve, version, key/import, key/rename, key/rm, routing/provide",
     closed: "repo/stat, id, routing/findprovs, stats/bw, swarm/peers, bitswap/ledger, bitswap/stat, bitswap/wantlist,
         cid/base32, cid/bases, cid/codecs, cid/format, cid/hashes, commands, files/ls, files/read, refs/local,
-        routing/findpeer, routing/get, stats/bitswap, stats/repo, swarm/addrs, swarm/addrs/listen, swarm/addrs/local",
+        routing/findpeer, routing/get, stats/bitswap, stats/repo, swarm/addrs, swarm/addrs/listen, swarm/addrs/local,
+        diag/healthy, diag/sys",
 };
 
 const GRPC: Table = Table {
     open:
         "Accounts/SetPassword, Accounts/ListTokens, Accounts/CreateToken, Accounts/CreateSession, Accounts/RevokeToken,
         Add/Add, Add/Upload, Cluster/Version, Cluster/Usage, Content/ReadBlocks, Names/List, Names/Get, Names/Publish,
-        Add/ListUploads, Add/CancelUpload, Names/Prepare, Names/Promote,
+        Add/ListUploads, Add/CancelUpload, Add/CreateUploadLink, Names/Prepare, Names/Promote,
         Names/Upload, Names/Rollback, Names/Configure, Names/Remove, Names/ExportKey, Pins/Pin, Pins/PinMany,
         Pins/PinPath, Pins/Unpin, Pins/UnpinPath, Pins/UnpinFor, Pins/Removed, Pins/Restore, Pins/Get, Pins/List,
         Pins/Status, Pins/StatusAll, Pins/Search, Pins/Named, Pins/Watch, Pins/Wait, Pins/Recover, Pins/RecoverAll,

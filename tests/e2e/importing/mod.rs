@@ -103,6 +103,14 @@ async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
     let imported = cluster.rest(0).allocations().await;
     assert_eq!((imported[&named].name.as_str(), imported[&named].mode.as_str()), ("photos", "recursive"));
     assert_eq!(imported[&single].mode, "direct");
+
+    std::fs::write(&file, "only in the mutable files").unwrap();
+    let mutable = ipfs(&["add", "-Q", "--pin=false", "--to-files=/photo", file.to_str().unwrap()]);
+    ipfs(&["key", "gen", "blog"]);
+    let (_, _, notes) = embedded.run_ctl(0, &["import", "kubo", &old.api]).await;
+    assert!(notes.contains("--files") && notes.contains("IPNS keys (blog)"), "{notes}");
+    embedded.ctl_prints(0, &["import", "kubo", "--files", &old.api]).await;
+    assert_eq!(embedded.ctl_prints(0, &["cat", &mutable]).await, "only in the mutable files");
     drop(old);
     let copied = embedded.rest(0).allocations().await;
     assert_eq!((copied[&named].name.as_str(), copied[&single].mode.as_str()), ("photos", "direct"));

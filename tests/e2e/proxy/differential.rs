@@ -10,13 +10,13 @@ use serde_json::Value;
 use crate::kubo::daemon::{self, Daemon};
 
 /// The addresses of Kubo and of the peer, and the differences between their answers.
-struct Pair {
+pub(super) struct Pair {
     sides: [String; 2],
     differences: Vec<String>,
 }
 
 impl Pair {
-    async fn of_rpc(kubo: &Daemon, cluster: &TestCluster) -> Pair {
+    pub(super) async fn of_rpc(kubo: &Daemon, cluster: &TestCluster) -> Pair {
         let sides =
             [&kubo.api, &super::address(cluster, 0)].map(|api| host_port(&parse_multiaddr(api).unwrap()).unwrap());
         // A new Kubo node has pinned the empty directory.
@@ -28,7 +28,7 @@ impl Pair {
     }
 
     /// Compares what `describe` says about both replies. Returns the reply of Kubo.
-    async fn compare(&mut self, request: &Request, describe: fn(&Reply) -> String) -> Reply {
+    pub(super) async fn compare(&mut self, request: &Request, describe: fn(&Reply) -> String) -> Reply {
         let (kubo, own) = (request.send(&self.sides[0]).await.unwrap(), request.send(&self.sides[1]).await.unwrap());
         if describe(&kubo) != describe(&own) {
             let show = |reply: &Reply| format!("{:.600} ({:.200})", describe(reply), reply.text());
@@ -43,12 +43,12 @@ impl Pair {
         kubo
     }
 
-    async fn call(&mut self, call: &str) {
+    pub(super) async fn call(&mut self, call: &str) {
         self.compare(&Request::new("POST", &format!("/api/v0/{call}")), answer).await;
     }
 
     /// Also compares the pins afterwards. Returns the last CID in the reply.
-    async fn change(&mut self, call: &str, parts: &[Part<'_>]) -> String {
+    pub(super) async fn change(&mut self, call: &str, parts: &[Part<'_>]) -> String {
         let request = Request::new("POST", &format!("/api/v0/{call}"));
         let reply = self.compare(&if parts.is_empty() { request } else { request.multipart(parts) }, answer).await;
         for mode in ["recursive", "direct"] {
@@ -60,7 +60,7 @@ impl Pair {
         cid.unwrap_or_default().to_owned()
     }
 
-    fn finish(self) {
+    pub(super) fn finish(self) {
         assert!(
             self.differences.is_empty(),
             "{} differences:\n{}",
@@ -71,7 +71,7 @@ impl Pair {
 }
 
 /// Describes an answer of the RPC API. The text of errors, the order of lines and empty fields may differ.
-fn answer(reply: &Reply) -> String {
+pub(super) fn answer(reply: &Reply) -> String {
     if reply.status != 200 || reply.trailer("x-stream-error").iter().any(|error| !error.is_empty()) {
         return "an error".to_owned();
     }
@@ -97,7 +97,7 @@ fn essence(value: Value) -> Value {
     }
 }
 
-fn folder(name: &str) -> Part<'_> {
+pub(super) fn folder(name: &str) -> Part<'_> {
     Part { file_name: Some(name), content_type: "application/x-directory", data: b"" }
 }
 

@@ -1,6 +1,8 @@
 //! Tests that clients of Kubo work with the IPFS proxy: the command `ipfs`, and the JavaScript library
 //! `kubo-rpc-client`.
 
+mod applications;
+mod as_kubo;
 mod differential;
 
 use std::path::Path;

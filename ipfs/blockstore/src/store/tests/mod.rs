@@ -6,6 +6,7 @@ mod dags;
 mod finding;
 mod model;
 mod rebuild;
+mod unpinned;
 mod uploads;
 
 use std::fs;

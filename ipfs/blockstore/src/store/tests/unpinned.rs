@@ -1,0 +1,48 @@
+use super::*;
+use crate::store::{Unpinned, UnpinnedSums};
+
+async fn keep(store: &Store, user: &str, blocks: &[Verified]) {
+    let temp_pin = store.temp_pin();
+    store.enqueue(blocks.to_vec(), Some(&temp_pin)).await.unwrap().on_disk().await.unwrap();
+    let bytes = blocks.iter().map(|block| block.data().len() as u64).sum();
+    store.keep_unpinned(temp_pin, Unpinned { user: user.to_owned(), is_charged: true, bytes }).await.unwrap();
+    store.end_temp_pins().await.unwrap();
+}
+
+#[tokio::test]
+async fn an_upload_without_a_pin_counts_once_and_outlasts_a_crash() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    for _ in 0..2 {
+        keep(&store, "bob", &[leaf(1, 1000)]).await;
+    }
+    let sums = UnpinnedSums { uploads: 1, bytes: 1000, charged: [("bob".to_owned(), 1000)].into() };
+    assert_eq!(store.unpinned_sums(), sums);
+
+    let image = crash_image(&store).await;
+    let store = open(&image).await;
+    store.end_temp_pins().await.unwrap();
+    assert_eq!((collect(&store, Cutoff::Age(0)).await, store.unpinned_sums()), (0, sums));
+
+    let kept = store.unpinned_after(0, Some("bob")).await.unwrap();
+    assert_eq!(kept[0].tops, [*leaf(1, 1000).cid()]);
+    store.release_unpinned(&[kept[0].id]).await.unwrap();
+    assert_eq!((store.never_pinned_garbage().await.unwrap().0, store.unpinned_sums().bytes), (1000, 0));
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 1);
+}
+
+#[tokio::test]
+async fn a_purge_releases_only_the_own_uploads_that_lie_wholly_within_its_dag() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let leaves = [1, 2, 3, 4].map(|number| leaf(number, 100));
+    let root = parent(0, &leaves[..3]);
+    keep(&store, "bob", &leaves[..1]).await;
+    keep(&store, "eve", &leaves[1..2]).await;
+    keep(&store, "bob", &leaves[2..]).await;
+    keep(&store, "bob", std::slice::from_ref(&root)).await;
+
+    store.release_unpinned_within(&[*root.cid()], Some("bob")).await.unwrap();
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 2);
+    assert_eq!(count_intact(&store, &leaves[1..]).await, 3);
+}

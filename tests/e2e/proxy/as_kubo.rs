@@ -1,0 +1,142 @@
+//! What a peer that stands in for Kubo does differently: it keeps unpinned content, and has Kubo's keys.
+
+use ctl::local::cluster::Ipfs;
+use ctl::local::ports::Ports;
+use pinfold_common::config::Overrides;
+use pinfold_common::program::optional_port::IPFS_PROXY;
+use pinfold_test_http::{Part, Reply, Request};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
+use pinfold_tests::content;
+use serde_json::json;
+
+use crate::users::{ANN, BOB, EVE, as_ann, ctl};
+
+const MB: usize = 1_000_000;
+
+/// One peer with the settings of `--as-kubo`, on free ports.
+pub async fn start(more: Overrides) -> TestCluster {
+    let mut settings = ::ctl::local::as_kubo::settings(&Ports::of(0, 0).unwrap());
+    settings.retain(|(key, _)| *key != IPFS_PROXY);
+    TestCluster::start_with(1, Ipfs::Embedded { gateways: Vec::new() }, [settings, more].concat()).await
+}
+
+async fn with_tenants() -> TestCluster {
+    let cluster = start(Vec::new()).await;
+    ctl(&cluster, 0, &["user", "add", "ann"], "ann-password").await;
+    for user in ["bob", "eve"] {
+        as_ann(&cluster, 0, &["user", "add", "--role=tenant", user], &format!("{user}-password")).await;
+        as_ann(&cluster, 0, &["user", "set", "--quota=5MB", user], "").await;
+    }
+    cluster
+}
+
+/// A client with this `Authorization` header.
+pub struct Rpc<'a>(pub &'a TestCluster, pub &'a str);
+
+impl Rpc<'_> {
+    async fn send(&self, call: &str, parts: &[Part<'_>]) -> Reply {
+        let request = Request::new("POST", &format!("/api/v0/{call}")).header("Authorization", self.1);
+        let request = if parts.is_empty() { request } else { request.multipart(parts) };
+        request.send(&self.0.port(0, "api.ipfsproxy")).await.unwrap()
+    }
+
+    pub async fn call(&self, call: &str) -> Reply {
+        self.send(call, &[]).await
+    }
+
+    pub async fn ok(&self, call: &str) -> Reply {
+        let reply = self.call(call).await;
+        assert_eq!(reply.status, 200, "{call}: {}", reply.text());
+        reply
+    }
+
+    async fn add(&self, options: &str, seed: u64, bytes: usize) -> Result<String, String> {
+        let reply = self.send(&format!("add?{options}"), &[Part::file("f", &content::bytes(seed, bytes))]).await;
+        if reply.status != 200 {
+            return Err(reply.text());
+        }
+        Ok(reply.json()["Hash"].as_str().unwrap().to_owned())
+    }
+
+    pub async fn has(&self, cid: &str) -> bool {
+        self.call(&format!("dag/stat?arg={cid}&offline=true")).await.status == 200
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unpinned_content_yields_only_to_pins_and_to_a_requested_collection() {
+    let limits = vec![("ipfs.embedded.storage_max_bytes", json!(10 * MB)), ("ipfs.embedded.retention", json!("1s"))];
+    let cluster = start(limits).await;
+    let rpc = Rpc(&cluster, ANN);
+    let old = rpc.add("pin=false", 1, 6 * MB).await.unwrap();
+    let new = rpc.add("pin=false", 2, 2 * MB).await.unwrap();
+    cluster.peer(0).kill().await;
+    cluster.peer(0).resume().await;
+    cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
+
+    eventually("the note", || async {
+        cluster.run_ctl(0, &["health"]).await.1.contains("without a pin").then_some(())
+    })
+    .await;
+    rpc.add("pin=false", 3, 4 * MB).await.expect_err("the store is full");
+    assert!(rpc.has(&old).await && rpc.has(&new).await);
+
+    let pinned = rpc.add("", 4, 4 * MB).await.unwrap();
+    assert!(!rpc.has(&old).await && rpc.has(&new).await);
+    rpc.ok("repo/gc").await;
+    assert!(!rpc.has(&new).await && rpc.has(&pinned).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unpinned_content_is_charged_but_not_beside_its_pin() {
+    let cluster = with_tenants().await;
+    let bob = Rpc(&cluster, BOB);
+    let first = bob.add("pin=false", 1, MB).await.unwrap();
+    let second = bob.add("pin=false", 2, 3 * MB).await.unwrap();
+    assert!(bob.add("pin=false", 3, 2 * MB).await.unwrap_err().contains("quota"));
+
+    bob.ok(&format!("pin/add?arg={second}")).await;
+    bob.add("pin=false", 4, MB / 2).await.unwrap();
+    assert!(bob.add("pin=false", 5, MB).await.unwrap_err().contains("quota"), "the first upload still counts");
+    assert!(Rpc(&cluster, ANN).has(&first).await);
+    assert_eq!(bob.call(&format!("block/rm?arg={first}")).await.status, 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tenants_have_their_own_keys_and_removing_one_unpins_nothing() {
+    let cluster = with_tenants().await;
+    let (bob, eve) = (Rpc(&cluster, BOB), Rpc(&cluster, EVE));
+    for title in ["blog", "Site.example.org"] {
+        let own = bob.ok(&format!("key/gen?arg={title}")).await.json();
+        assert!(eve.call(&format!("key/rm?arg={title}")).await.text().contains("no key named"));
+        let other = eve.ok(&format!("key/gen?arg={title}")).await.json();
+        assert_ne!(own["Id"], other["Id"]);
+        assert_eq!(eve.ok("key/list").await.json()["Keys"], json!([other]));
+
+        let cid = eve.add("pin=false", title.len() as u64, 1000).await.unwrap();
+        assert_eq!(eve.ok(&format!("name/publish?arg={cid}&key={title}")).await.json()["Name"], other["Id"]);
+        let site = Request::line("GET /").header("Host", &format!("{}.localhost", title.to_lowercase()));
+        assert_ne!(site.send(&cluster.port(0, "ipfs.gateway")).await.unwrap().status, 200);
+
+        eve.ok(&format!("key/rm?arg={title}")).await;
+        eve.ok(&format!("pin/rm?arg={cid}")).await;
+    }
+    assert_eq!(bob.ok("key/list").await.json()["Keys"].as_array().unwrap().len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_pin_is_taken_back_unless_somebody_else_has_asked_for_it() {
+    let cluster = start(Vec::new()).await;
+    let rpc = Rpc(&cluster, ANN);
+    let (alone, shared) = (content::absent_cid(1), content::absent_cid(2).to_string());
+    let calls = [format!("pin/add?arg={alone}&timeout=1s"), format!("pin/add?arg={shared}&timeout=5s")];
+    let asking_too = async {
+        eventually("the pin", || async { cluster.rest(0).allocations().await.remove(&shared) }).await;
+        assert_eq!(cluster.rest(0).post(&format!("/pins/{shared}")).await.status, 200);
+    };
+    let (first, second, ()) = tokio::join!(rpc.call(&calls[0]), rpc.call(&calls[1]), asking_too);
+
+    assert_eq!((first.status, second.status), (500, 500));
+    assert_eq!(cluster.rest(0).allocations().await.into_keys().collect::<Vec<_>>(), [shared]);
+}
