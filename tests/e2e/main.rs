@@ -51,5 +51,6 @@ mod tenants;
 mod traces;
 mod up;
 mod upgrading;
+mod upload_links;
 mod users;
 mod wire;

@@ -1,0 +1,130 @@
+//! The holder of an upload link can make one upload, and do nothing else.
+
+use std::process::Stdio;
+
+use pinfold_proto::api::DigestRequest;
+use pinfold_test_http::{Part, Reply, Request};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::content;
+use pinfold_tests::devtools::Tab;
+use pinfold_tests::needs::{Need, are_met};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+use crate::users::{self, ANN, BOB, as_ann};
+
+async fn send(cluster: &TestCluster, authorization: &str, line: &str) -> Reply {
+    Request::line(line).header("Authorization", authorization).send(&cluster.peer(0).api).await.unwrap()
+}
+
+async fn issue(cluster: &TestCluster, authorization: &str, terms: &str) -> String {
+    let reply = send(cluster, authorization, &format!("POST /upload-links?{terms}")).await;
+    reply.json()["path"].as_str().unwrap_or_else(|| panic!("{}", reply.text())).to_owned()
+}
+
+async fn upload(cluster: &TestCluster, at: usize, link: &str, data: &[u8]) -> Reply {
+    let request = Request::new("POST", link).header("Origin", "https://app.example");
+    let reply = request.multipart(&[Part::file("f", data)]).send(&cluster.peer(at).api).await.unwrap();
+    assert_eq!(reply.header("access-control-allow-origin"), ["*"]);
+    reply
+}
+
+fn cid_of(reply: &Reply) -> String {
+    reply.json()["cid"].as_str().unwrap_or_else(|| panic!("{}", reply.text())).to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_allows_one_upload_in_the_whole_cluster() {
+    let cluster = users::start(2).await;
+    let link = issue(&cluster, BOB, "max-size=1000&name=first").await;
+    assert_eq!(upload(&cluster, 1, &link, &[0; 1001]).await.status, 413);
+    let two = Request::new("POST", &link).multipart(&[Part::file("a", b"a"), Part::file("b", b"b")]);
+    assert_eq!(two.send(&cluster.peer(0).api).await.unwrap().status, 400);
+
+    let data = [[1; 1000], [2; 1000]];
+    let replies = tokio::join!(upload(&cluster, 0, &link, &data[0]), upload(&cluster, 1, &link, &data[1]));
+    let (winner, loser, data) =
+        if replies.0.status == 200 { (replies.0, replies.1, data[0]) } else { (replies.1, replies.0, data[1]) };
+    assert_eq!(loser.status, 403, "{}", loser.text());
+    let cid = cid_of(&winner);
+    let get = format!("GET /allocations/{cid}?consistent=true");
+    let pin = send(&cluster, BOB, &get).await.json();
+    assert_eq!(pin["name"], "first");
+
+    let other = issue(&cluster, BOB, "max-size=1000&name=second&replication=1&expire-in=2h").await;
+    assert_eq!(cid_of(&upload(&cluster, 0, &other, &data).await), cid);
+    assert_eq!(send(&cluster, BOB, &get).await.json(), pin);
+
+    assert_eq!(send(&cluster, BOB, &format!("DELETE /pins/{cid}")).await.status, 200);
+    assert_eq!(cid_of(&upload(&cluster, 1, &link, &data).await), cid, "a retry gets the same answer");
+    assert_eq!(send(&cluster, BOB, &get).await.status, 404, "but brings no pin back");
+    let secret = link.split('=').nth(1).unwrap();
+    assert_eq!(send(&cluster, &format!("Bearer {secret}"), "GET /allocations").await.status, 401);
+    assert!(!cluster.logs().contains(secret));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_needs_no_log_entry_and_ends_with_its_time_its_quota_and_its_credentials() {
+    let cluster = TestCluster::start(1).await;
+    let anonymous = cluster.ctl_prints(0, &["uploads", "link", "--max-size=1MB"]).await;
+    let index = || async { cluster.api(0).digest(DigestRequest {}).await.unwrap().into_inner().index };
+    let before = index().await;
+    for _ in 0..20 {
+        issue(&cluster, ANN, "max-size=1").await;
+    }
+    assert!(index().await < before + 10, "the leader writes a few entries by itself");
+
+    users::ctl(&cluster, 0, &["user", "add", "ann"], "ann-password").await;
+    assert_eq!(upload(&cluster, 0, anonymous.trim(), b"x").await.status, 403);
+    as_ann(&cluster, 0, &["user", "add", "--role=tenant", "bob"], "bob-password").await;
+    as_ann(&cluster, 0, &["user", "set", "--quota=1MB", "bob"], "").await;
+    let brief = issue(&cluster, BOB, "max-size=1&lifetime=1s").await;
+    eventually("the expiry", || async {
+        upload(&cluster, 0, &brief, b"xx").await.text().contains("expired").then_some(())
+    })
+    .await;
+    let full = upload(&cluster, 0, &issue(&cluster, BOB, "max-size=5MB").await, &content::bytes(1, 2_000_000)).await;
+    assert!(full.status == 507 && !full.text().contains("bob"), "{}", full.text());
+
+    let token = as_ann(&cluster, 0, &["token", "create", "--role=pin"], "").await;
+    let of_token = issue(&cluster, &format!("Bearer {}", token.trim()), "max-size=1MB").await;
+    let of_password = issue(&cluster, BOB, "max-size=1MB").await;
+    as_ann(&cluster, 0, &["token", "revoke", token.split('_').nth(1).unwrap()], "").await;
+    as_ann(&cluster, 0, &["user", "passwd", "bob"], "another-password").await;
+    for link in [of_token, of_password] {
+        assert_eq!(upload(&cluster, 0, &link, b"x").await.status, 403);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_example_page_uploads_from_another_origin_and_shows_its_progress() {
+    if !are_met(&[Need::Chromium]) {
+        return;
+    }
+    let cluster = users::start(1).await;
+    let token = as_ann(&cluster, 0, &["token", "create", "--role=pin"], "").await;
+    let mut server = tokio::process::Command::new("python3")
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/browser/server.py"))
+        .envs([("PINFOLD_HOST", cluster.peer(0).api.as_str()), ("PINFOLD_TOKEN", token.trim()), ("no_proxy", "*")])
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let greeting = BufReader::new(server.stdout.take().unwrap()).lines().next_line().await.unwrap().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let (photo, video) = (folder.path().join("100% café.jpg"), folder.path().join("video"));
+    let data = content::bytes(1, 3_000_000);
+    std::fs::write(&photo, &data).unwrap();
+    std::fs::File::create(&video).unwrap().set_len(110_000_000).unwrap();
+
+    let mut tab = Tab::start().await;
+    tab.open(greeting.trim_start_matches("Open ")).await;
+    tab.choose_file("input", &photo).await;
+    let cid = tab.wait_for("document.querySelector('output').value.split('Stored as ')[1]").await;
+    assert_eq!(tab.run("document.querySelector('progress').value").await.unwrap(), 1);
+    let read = Request::line(&format!("GET /ipfs/{}", cid.as_str().unwrap()));
+    assert!(read.send(&cluster.port(0, "ipfs.gateway")).await.unwrap().body == data);
+
+    tab.choose_file("input", &video).await;
+    tab.wait_for_text("larger than its link allows").await;
+}
