@@ -48,6 +48,13 @@ has_node node || { echo "CI needs Node.js 22, or micromamba to install it"; retu
   schemathesis==4.32.5 kubernetes-validate==1.37.0 ruff==0.17.8 mypy==2.5.0 mkdocs==1.6.1
 ln -sf "$tools"/python/bin/{schemathesis,kubernetes-validate,ruff,mypy,mkdocs} "$tools/first/"
 
+# Programs that were written for Kubo, for tests/deploy/as-kubo.sh.
+[ -x "$tools/applications/bin/pip" ] || python3 -m venv --clear "$tools/applications"
+"$tools/applications/bin/pip" install --quiet --disable-pip-version-check \
+  aioipfs==0.7.1 git-ipfs-remote-bridge==1.0.1 ipfshttpclient==0.8.0a2 ipfsspec==0.6.0 ipwb==0.2024.10.24.1853 \
+  open-aea==2.2.10 open-aea-cli-ipfs==2.2.10 packaging==26.4
+ln -sf "$tools/applications/bin/git-remote-ipfs" "$tools/first/"
+
 # mock-ipfs-pinning-service contains the description of the API, which the compliance checker would download.
 # No package needs its installation script, and some of these scripts download programs from other places.
 npm install --prefix "$tools/npm" --save-exact --ignore-scripts --no-audit --no-fund --loglevel=error \
