@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::announce::Announcer;
-use crate::bitswap::{self, Bitswap, Budget, Fetcher, Search, Server};
+use crate::bitswap::{self, Bitswap, Budget, Fetcher, Readers, Search, Server};
 use crate::dht::Dht;
 use crate::exchange::{BlockExchange, Providers};
 use crate::presence::{Findability, Presence};
@@ -25,12 +25,13 @@ use crate::swarm::{Contact, Hold, Incoming, PING, Swarm, Trust};
 use crate::{Content, Mode, NetworkConfig};
 
 const SERVERS_FILE: &str = "servers.txt";
+const READERS_FILE: &str = "readers.txt";
 const OUTSIDE_FILE: &str = "outside.txt";
 const ANNOUNCE_FILE: &str = "announce.db";
 
 const TIDY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The addresses of the DHT servers are saved once in this many `TIDY_INTERVAL`s.
+/// The DHT servers and the readers are saved once in this many `TIDY_INTERVAL`s.
 const ROUNDS_PER_SAVE: u64 = 60;
 
 /// Maximum number of origins of a pin that are dialed.
@@ -88,7 +89,7 @@ impl Network {
             Presence::new(swarm.clone(), dht.clone(), &config, &Network::PROTOCOLS, folder.join(OUTSIDE_FILE))
         });
 
-        let bitswap = Arc::new(Bitswap::new(swarm.clone()));
+        let bitswap = Arc::new(Bitswap::new(swarm.clone(), Readers::load(folder.join(READERS_FILE))));
         let search = Arc::new(Search::new(swarm.clone(), dht.clone(), providers, &config));
         let fetcher = Fetcher::new(bitswap.clone(), search.clone());
         let budget = Arc::new(Budget::new(config.upload_limit, config.busy_upload_limit));
@@ -131,7 +132,7 @@ impl Network {
     /// Closes all ports, connections and files.
     pub async fn close(&self) {
         self.0.shutdown.trigger();
-        self.0.save_servers().await;
+        self.0.save_nodes().await;
         if let Some(presence) = &self.0.presence {
             presence.close().await;
         }
@@ -226,7 +227,11 @@ impl Inner {
         let answering = async {
             let (protocol, stream, _permit) = incoming.accept(&Network::PROTOCOLS).await?;
             match protocol {
-                IDENTIFY => identify::introduce(&self.swarm, &connection, &Network::PROTOCOLS, stream).await,
+                // Nodes ask this on each new connection.
+                IDENTIFY => {
+                    identify::introduce(&self.swarm, &connection, &Network::PROTOCOLS, stream).await?;
+                    self.bitswap.greet(connection.peer).await
+                }
                 STOP => self.swarm.accept_relayed(&connection, stream, self.config.trust_in_strangers).await,
                 PING => identify::answer_pings(stream).await,
                 _ => self.bitswap.receive(&connection, stream).await,
@@ -252,14 +257,14 @@ impl Inner {
             metrics::counter!("pinfold_network_sent_bytes_total").absolute(self.swarm.traffic.sent.total());
             drop(connections);
             if round.is_multiple_of(ROUNDS_PER_SAVE) {
-                self.save_servers().await;
+                self.save_nodes().await;
             }
         }
     }
 
-    async fn save_servers(&self) {
-        if let Err(error) = self.dht.save().await {
-            tracing::warn!(%error, "cannot save the addresses of the DHT servers");
+    async fn save_nodes(&self) {
+        if let Err(error) = self.dht.save().await.and(self.bitswap.readers.save().await) {
+            tracing::warn!(%error, "cannot save the known IPFS nodes");
         }
     }
 }

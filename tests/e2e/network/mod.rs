@@ -9,6 +9,7 @@ mod mixed;
 mod names;
 mod offering;
 mod publishing;
+mod readers;
 mod setting;
 mod transports;
 

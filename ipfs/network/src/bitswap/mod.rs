@@ -8,6 +8,7 @@ mod member_blocks;
 pub mod message;
 mod outbox;
 mod provider;
+mod readers;
 mod receive;
 mod search;
 mod serve;
@@ -16,13 +17,16 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use ipfs_unixfs::codec;
+use multihash::Multihash;
 use parking_lot::Mutex;
-use pinfold_base::PeerId;
 use pinfold_base::memory::{MemoryLimit, ReaderMemory};
 use pinfold_base::shutdown::Shutdown;
+use pinfold_base::{Cid, PeerId};
 use tokio::sync::Semaphore;
 
 use self::ledger::Ledger;
+use self::message::Message;
 use self::outbox::Outbox;
 use self::provider::Provider;
 use self::receive::{Inbox, NODE_BYTES};
@@ -30,6 +34,7 @@ use crate::swarm::{Connection, Stream, Swarm};
 
 pub(crate) use budget::Budget;
 pub(crate) use fetch::Fetcher;
+pub(crate) use readers::Readers;
 pub(crate) use search::Search;
 pub(crate) use serve::Server;
 
@@ -46,6 +51,7 @@ pub(crate) struct Bitswap {
     leaving: MemoryLimit,
     /// Set before the first stream is handed to `receive`.
     pub server: OnceLock<Server>,
+    pub readers: Readers,
 }
 
 /// Everything about one connected node.
@@ -62,18 +68,30 @@ struct Link {
 }
 
 impl Bitswap {
-    pub fn new(swarm: Arc<Swarm>) -> Bitswap {
+    pub fn new(swarm: Arc<Swarm>, readers: Readers) -> Bitswap {
         Bitswap {
             swarm,
             links: Mutex::default(),
             inbox: Inbox::default(),
             leaving: MemoryLimit::new(LEAVING_BYTES),
             server: OnceLock::new(),
+            readers,
         }
     }
 
     pub async fn receive(self: &Arc<Self>, connection: &Connection, stream: Stream) -> io::Result<()> {
         self.inbox.receive(&self.link(connection.peer), connection, stream).await
+    }
+
+    /// Tells a [former reader](Readers) that this node has the empty block.
+    pub async fn greet(self: &Arc<Self>, peer: PeerId) -> io::Result<()> {
+        if self.readers.contains(&peer) {
+            let empty = Cid::new_v1(codec::RAW, Multihash::default());
+            let mut outbox = Outbox::new(self.swarm.clone(), peer, self.link(peer).leaving.clone());
+            outbox.send(Message { presences: vec![(empty, true)], ..Message::default() }).await?;
+            outbox.close().await;
+        }
+        Ok(())
     }
 
     /// The link ends when the node has no connection.
@@ -101,7 +119,7 @@ impl Bitswap {
         let serving = async {
             link.ledger.changed().await;
             if let Some(server) = self.server.get() {
-                server.serve(peer, &link.ledger, outbox(), &link.leaving).await;
+                server.serve(peer, &link.ledger, outbox(), &link.leaving, &self.readers).await;
             }
         };
         tokio::select! {

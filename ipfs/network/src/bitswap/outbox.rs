@@ -56,7 +56,7 @@ impl Outbox {
         event.await
     }
 
-    async fn close(&mut self) {
+    pub async fn close(&mut self) {
         if let Some((mut stream, _)) = self.stream.take() {
             // Dropping the stream resets it if this fails.
             let _ = timeout(IDLE_TIME, stream.close()).await;

@@ -10,11 +10,11 @@ use pinfold_base::{Cid, PeerId, Result};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout_at};
 
-use super::Budget;
 use super::ledger::Ledger;
 use super::member_blocks::MemberBlocks;
 use super::message::{Kind, Message, Payload, Wanted};
 use super::outbox::Outbox;
+use super::{Budget, Readers};
 use crate::announce::Announcer;
 use crate::exchange::Want;
 use crate::{Content, Mode};
@@ -160,12 +160,22 @@ impl Server {
     }
 
     /// Answers a node until the future is dropped. One round is read while the previous one is sent.
-    pub(super) async fn serve(&self, peer: PeerId, ledger: &Ledger, mut outbox: Outbox, memory: &ReaderMemory) {
+    pub(super) async fn serve(
+        &self,
+        peer: PeerId,
+        ledger: &Ledger,
+        mut outbox: Outbox,
+        memory: &ReaderMemory,
+        readers: &Readers,
+    ) {
         let (answers, mut rounds) = mpsc::channel::<Vec<Message>>(1);
         let reading = self.read_rounds(peer, ledger, memory, &answers);
         let sending = async {
             while let Some(messages) = outbox.idle_until(rounds.recv()).await {
                 for message in messages {
+                    if !message.blocks.is_empty() {
+                        readers.add(peer);
+                    }
                     if let Err(error) = outbox.send(message).await {
                         tracing::debug!(%peer, %error, "cannot answer the wants of a node");
                         ledger.clear();
