@@ -1,7 +1,6 @@
 //! Pins as Kubo does: the call ends when the content is there, and one that fails leaves no pin.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -34,26 +33,27 @@ pub struct Fetched {
     pub bytes: u64,
 }
 
-/// The pins for which calls to this gateway are waiting. A repeated request does not change a pin, so only this shows that
-/// somebody else counts on it.
+/// The pins for which calls to this gateway are waiting. Equal calls share one request, and the last one takes it back.
 #[derive(Clone, Default)]
 pub(super) struct AwaitedPins(Arc<Mutex<HashMap<Cid, Weak<AwaitedPin>>>>);
 
+/// Locked while a waiting call changes the pin.
+type AwaitedPin = tokio::sync::Mutex<Waiting>;
+
 #[derive(Default)]
-struct AwaitedPin {
-    /// The requests for the pin, without the waiting calls that have failed.
-    requests: AtomicU64,
-    /// The user and the revision, if a waiting call has created the request. Locked while such a call changes the pin.
-    created: tokio::sync::Mutex<Option<(User, u64)>>,
+struct Waiting {
+    /// The calls that have not failed.
+    calls: usize,
+    created: Option<Created>,
+}
+
+struct Created {
+    user: User,
+    request: PinRequest,
+    revision: u64,
 }
 
 impl AwaitedPins {
-    pub fn count_request(&self, cid: &Cid) {
-        if let Some(pin) = self.0.lock().get(cid).and_then(Weak::upgrade) {
-            pin.requests.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
     fn join(&self, cid: Cid) -> Arc<AwaitedPin> {
         let mut all = self.0.lock();
         all.retain(|_, pin| pin.strong_count() > 0);
@@ -96,21 +96,25 @@ impl Operations {
             return Ok(());
         }
         if let Err(error) = self.take_back(&cid, &awaited).await {
-            tracing::warn!(%cid, %error, "cannot remove the pin of a call that has failed");
+            tracing::info!(%cid, %error, "the pin of a failed call stays");
         }
         Err(error.context("pin"))
     }
 
     async fn pin_awaited(&self, user: &User, request: PinRequest, awaited: &AwaitedPin) -> Result<()> {
-        let mut created = awaited.created.lock().await;
+        let mut waiting = awaited.lock().await;
         let before = self.cluster.get(request.cid.to_bytes(), Consistency::Linearizable).await?.pin;
-        // A client without a name cannot remove only its own request.
-        let is_new =
-            before.is_none_or(|pin| !user.name().is_empty() && Requests::of(&pin).of_owner(user.name()).is_none());
-        let revision = self.pin(user, request, Vec::new()).await?.index;
-        if is_new {
-            *created = Some((user.clone(), revision));
+        let is_shared = waiting.created.as_ref().zip(before.as_ref()).is_some_and(|(created, pin)| {
+            created.user.name() == user.name() && created.request == request && created.revision == pin.revision
+        });
+        if !is_shared {
+            // A client without a name cannot remove only its own request.
+            let is_new =
+                before.is_none_or(|pin| !user.name().is_empty() && Requests::of(&pin).of_owner(user.name()).is_none());
+            let revision = self.pin(user, request.clone(), Vec::new()).await?.index;
+            waiting.created = is_new.then(|| Created { user: user.clone(), request, revision });
         }
+        waiting.calls += 1;
         Ok(())
     }
 
@@ -124,7 +128,14 @@ impl Operations {
         let mut pauses = PAUSES;
         let mut advanced_at = Instant::now();
         loop {
-            let copies = self.copies_of(user, cid).await?;
+            let copies = match self.copies_of(user, cid).await {
+                // The fetch goes on while a service of this peer restarts.
+                Err(error) if is_passing(&error) && advanced_at.elapsed() < max_silence => {
+                    sleep(pauses.pause()).await;
+                    continue;
+                }
+                copies => copies?,
+            };
             if let Some(outcome) = copies.outcome() {
                 return outcome;
             }
@@ -154,17 +165,15 @@ impl Operations {
         Ok(Copies { request, holders })
     }
 
-    /// The pin stays if it has changed or been requested again, because another call may have been told that it exists.
+    /// The leader refuses this if another call may have been told that the pin exists.
     async fn take_back(&self, cid: &Cid, awaited: &AwaitedPin) -> Result<()> {
-        let mut created = awaited.created.lock().await;
-        let is_last = awaited.requests.fetch_sub(1, Ordering::Relaxed) == 1;
-        let Some((user, revision)) = created.take_if(|_| is_last) else { return Ok(()) };
-        let pin = self.cluster.get(cid.to_bytes(), Consistency::Linearizable).await?.pin;
-        if pin.is_some_and(|pin| pin.revision == revision) {
-            let owner = (user.is_admin() && !user.name().is_empty()).then(|| user.name().to_owned());
-            self.unpin_with(&user, cid, UnpinCall { owner, ..UnpinCall::default() }).await?;
-        }
-        Ok(())
+        let mut waiting = awaited.lock().await;
+        waiting.calls -= 1;
+        let is_last = waiting.calls == 0;
+        let Some(Created { user, revision, .. }) = waiting.created.take_if(|_| is_last) else { return Ok(()) };
+        let owner = (user.is_admin() && !user.name().is_empty()).then(|| user.name().to_owned());
+        let call = UnpinCall { owner, takes_back_revision: revision, ..UnpinCall::default() };
+        self.unpin_with(&user, cid, call).await.map(drop)
     }
 }
 
@@ -194,6 +203,10 @@ impl Copies {
     fn problem(&self) -> &str {
         self.holders.iter().find(|peer| !peer.error.is_empty()).map_or("see `ctl pin explain`", |peer| &peer.error)
     }
+}
+
+fn is_passing(error: &Error) -> bool {
+    error.code.is_retryable() || error.code == Code::OutcomeUnknown
 }
 
 fn lasting_failure(reason: Reason) -> Option<Code> {

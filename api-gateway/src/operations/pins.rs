@@ -30,7 +30,6 @@ impl Operations {
         let cid = request.cid;
         let request = PinRequest { requester: user.acting_for(request.requester.as_ref())?, ..request };
         let call = PinCall { request: Some(request.into()), request_key: user.own_key(request_key) };
-        self.awaited_pins.count_request(&cid);
         let pinned = self.cluster.pin(call).await;
         audit::record(user, "pin", &cid, &pinned);
         pinned.map(|reply| privacy::reply(&viewer, reply)).map_err(|error| privacy::error(&viewer, error))
@@ -47,9 +46,6 @@ impl Operations {
             request.requester = user.acting_for(request.requester.as_ref())?;
         }
         let cids: Vec<Vec<u8>> = requests.iter().map(|request| request.cid.clone()).collect();
-        for cid in cids.iter().filter_map(|cid| ids::cid_from_bytes(cid).ok()) {
-            self.awaited_pins.count_request(&cid);
-        }
         let reply = self.cluster.pin_many(PinManyCall { requests, request_key: user.own_key(request_key) }).await;
         record_each(user, &cids, &reply);
         let mut reply = reply?;

@@ -72,7 +72,8 @@ impl Arrivals {
             };
             permit = permit.or_else(|| self.0.waiting.try_acquire().ok());
             let pin = if permit.is_some() { self.pin(awaited).await } else { None };
-            let Some(pin) = pin.filter(|pin| !pin.stored || was_advancing) else { return Err(error) };
+            let may_have_arrived = was_advancing || error.code == Code::NotFound;
+            let Some(pin) = pin.filter(|pin| !pin.stored || may_have_arrived) else { return Err(error) };
 
             let state = if pin.stored { State::Complete } else { self.state(&pin).await };
             match state {

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::PinRequest;
 use pinfold_common::time::Timestamp;
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 use super::batch::{Item, MAX_ATTEMPTS, OpenJob, Retries, finish, settle};
 use super::proposal::{self, Proposal, Rows};
 use super::quotas::{self, Ledger};
+use super::repetitions::Repetitions;
 use super::rules::{self, RuleContext};
 use super::{Job, Work, propose};
 use crate::allocation::{Allocator, shortage};
@@ -44,17 +46,29 @@ pub(super) struct Decider {
     allocator: Arc<Allocator>,
     /// Whether nearly all pins of the last batch were new. If so, the next batch starts with [`ReadScope::AssumeNew`].
     expect_new_items: AtomicBool,
+    repetitions: Mutex<Repetitions>,
 }
 
 impl Decider {
     pub fn new(cluster: Arc<Cluster>, allocator: Arc<Allocator>) -> Decider {
-        Decider { cluster, allocator, expect_new_items: AtomicBool::new(true) }
+        Decider { cluster, allocator, expect_new_items: AtomicBool::new(true), repetitions: Mutex::default() }
+    }
+
+    fn check_condition(&self, work: &Work, rows: Rows) -> Result<()> {
+        if let Work::Unpin(call) = work
+            && call.takes_back_revision != 0
+            && let Some(pin) = rows.pins.get(call.cid())
+        {
+            return self.repetitions.lock().check_may_take_back(pin, call.takes_back_revision);
+        }
+        Ok(())
     }
 
     /// Processes the jobs and answers them. Returns unfinished jobs, so that the next leader can process them. Retrying
     /// them is safe, because they wrote nothing or have a request key.
     pub async fn batch(&self, term: u64, jobs: Vec<Job>, retries: &mut Retries) -> Vec<Job> {
         let started = Instant::now();
+        self.repetitions.lock().prepare(term, self.cluster.state.applied_index());
         let mut open: Vec<OpenJob> = jobs.into_iter().map(OpenJob::new).collect();
         let mut undecided: Vec<Item> = (0..)
             .zip(&open)
@@ -161,7 +175,8 @@ impl Decider {
         let mut proposals: Vec<(Item, Proposal)> = Vec::with_capacity(count);
         for item in items {
             let job = &open[item.job].job;
-            let checked = check_key(&self.cluster, job, rows, now).await;
+            let checked =
+                check_key(&self.cluster, job, rows, now).await.and_then(|()| self.check_condition(&job.work, rows));
             let context = RuleContext { defaults: self.cluster.config.factors, now, peers: &facts.peers };
             let proposal =
                 checked.and_then(|()| proposal::of(&job.work, item.offset, rows, &facts, &mut ledger, context));
@@ -203,7 +218,10 @@ impl Decider {
         for (item, proposal) in proposals {
             match &proposal {
                 Proposal::Put(draft) => match draft.unchanged() {
-                    Some(existing) => results.push((item, Ok(existing.as_ref().clone()))),
+                    Some(existing) => {
+                        self.repetitions.lock().note(existing);
+                        results.push((item, Ok(existing.as_ref().clone())));
+                    }
                     None => changed.push((item, proposal)),
                 },
                 Proposal::Unpin { .. } => changed.push((item, proposal)),

@@ -23,6 +23,7 @@ pub mod proposal;
 mod propose;
 mod queue;
 pub mod quotas;
+mod repetitions;
 pub mod rules;
 mod upload;
 

@@ -16,9 +16,13 @@ const MB: usize = 1_000_000;
 
 /// One peer with the settings of `--as-kubo`, on free ports.
 pub async fn start(more: Overrides) -> TestCluster {
+    start_peers(1, more).await
+}
+
+async fn start_peers(peers: u16, more: Overrides) -> TestCluster {
     let mut settings = ::ctl::local::as_kubo::settings(&Ports::of(0, 0).unwrap());
     settings.retain(|(key, _)| *key != IPFS_PROXY);
-    TestCluster::start_with(1, Ipfs::Embedded { gateways: Vec::new() }, [settings, more].concat()).await
+    TestCluster::start_with(peers, Ipfs::Embedded { gateways: Vec::new() }, [settings, more].concat()).await
 }
 
 async fn with_tenants() -> TestCluster {
@@ -127,13 +131,13 @@ async fn tenants_have_their_own_keys_and_removing_one_unpins_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_pin_is_taken_back_unless_somebody_else_has_asked_for_it() {
-    let cluster = start(Vec::new()).await;
+    let cluster = start_peers(2, Vec::new()).await;
     let rpc = Rpc(&cluster, ANN);
     let (alone, shared) = (content::absent_cid(1), content::absent_cid(2).to_string());
     let calls = [format!("pin/add?arg={alone}&timeout=1s"), format!("pin/add?arg={shared}&timeout=5s")];
     let asking_too = async {
         eventually("the pin", || async { cluster.rest(0).allocations().await.remove(&shared) }).await;
-        assert_eq!(cluster.rest(0).post(&format!("/pins/{shared}")).await.status, 200);
+        assert_eq!(cluster.rest(1).post(&format!("/pins/{shared}")).await.status, 200);
     };
     let (first, second, ()) = tokio::join!(rpc.call(&calls[0]), rpc.call(&calls[1]), asking_too);
 
