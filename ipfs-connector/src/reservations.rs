@@ -83,13 +83,28 @@ impl Reservations {
             if self.used(user) + bytes <= *allowed {
                 break;
             }
-            let request = ReserveBlocksCall { bytes: self.used(user) + bytes, grows: true, upload, ..self.call(user) };
-            *allowed = self.reserve(request, GROW_DEADLINE).await?;
+            let request =
+                || ReserveBlocksCall { bytes: self.used(user) + bytes, grows: true, upload, ..self.call(user) };
+            *allowed = match self.reserve(request(), GROW_DEADLINE).await {
+                // The user may have pinned earlier blocks a moment ago.
+                Err(_) if self.release_all_pinned(user).await? => self.reserve(request(), GROW_DEADLINE).await?,
+                reserved => reserved?,
+            };
         }
         if self.used(user) + bytes > *allowed {
             return Err(Error::unavailable("the reservation for the blocks has been cancelled; try again").into());
         }
         Ok(())
+    }
+
+    /// Returns whether this has freed something.
+    async fn release_all_pinned(&self, user: &str) -> Result<bool> {
+        let before = self.used(user);
+        self.end_pinned(user).await?;
+        if let Some(keeper) = Keeper::new(&self.tracker, &self.leases) {
+            keeper.release_pinned(Some(user)).await?;
+        }
+        Ok(self.used(user) < before)
     }
 
     /// What the embedded node keeps for each user without a time limit.

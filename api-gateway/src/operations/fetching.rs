@@ -17,6 +17,7 @@ use pinfold_proto::types::{Pin, Reason};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::add::recount_unpinned;
 use super::wait::has_enough_copies;
 use super::{Operations, Permission, privacy};
 use crate::auth::User;
@@ -91,7 +92,12 @@ impl Operations {
             () = sleep(time_left) => Err(Error::outcome_unknown("context deadline exceeded")),
             () = progress.closed() => Err(Error::unavailable("the client has disconnected")),
         };
-        let Err(error) = outcome else { return Ok(()) };
+        let Err(error) = outcome else {
+            if self.uploads.has_quota(user.name()) {
+                recount_unpinned(self.cluster.as_ref()).await;
+            }
+            return Ok(());
+        };
         if self.copies_of(user, &cid).await.is_ok_and(|copies| copies.has(TrackerStatus::Pinned)) {
             return Ok(());
         }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use ipfs_node::{EmbeddedNode, KeptUpload};
 use pinfold_common::Cid;
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Pin;
 use prost::Message as _;
@@ -52,7 +53,7 @@ impl<'a> Keeper<'a> {
 
     /// Protects the content of pins that other peers have yet to fetch from this one.
     async fn lease_awaited(&self, uploads: &[KeptUpload]) -> Result<()> {
-        let pins = self.pins_of(uploads).await?.into_values().flatten();
+        let pins = self.pins_of(uploads).await?.into_iter();
         let awaited = pins.filter(|item| !item.is_complete() && !is_stored(item));
         let roots = CidBytes::into_list(awaited.map(|item| item.cid));
         if !roots.is_empty() {
@@ -73,41 +74,39 @@ impl<'a> Keeper<'a> {
                 by_user.entry(kept.upload.user.clone()).or_default().push(kept);
             }
             for (user, uploads) in by_user {
-                let owner = Some(user.as_str()).filter(|user| !user.is_empty());
-                self.release(&self.pinned_among(uploads, owner).await?).await?;
+                self.release_pinned_among(uploads, &user).await?;
             }
         }
     }
 
-    async fn pinned_among(&self, mut uploads: Vec<KeptUpload>, owner: Option<&str>) -> Result<Vec<KeptUpload>> {
+    async fn release_pinned_among(&self, mut uploads: Vec<KeptUpload>, user: &str) -> Result<()> {
+        let owner = Some(user).filter(|user| !user.is_empty());
+        let mut elsewhere = Vec::new();
+        for item in self.pins_of(&uploads).await? {
+            if item.assignment == Assignment::Remote && is_stored(&item) && offers::belongs_to(&item, owner) {
+                elsewhere.push(cid_from_bytes(&item.cid)?);
+            }
+        }
+        self.node.release_unpinned_within(&elsewhere, Some(user)).await?;
+
         let tops: Vec<Cid> = uploads.iter().flat_map(|kept| &kept.tops).copied().collect();
-        let here = offers::are_pinned_by(self.tracker, self.node, &tops, owner).await?;
-        let here: HashMap<Cid, bool> = tops.into_iter().zip(here).collect();
-        let pins = self.pins_of(&uploads).await?;
-        let has_copy = |item: &Item| is_stored(item) && offers::belongs_to(item, owner);
-        let is_pinned = |top: &Cid| here[top] || pins.get(top).is_some_and(|items| items.iter().any(has_copy));
-        uploads.retain(|kept| kept.tops.iter().all(is_pinned));
-        Ok(uploads)
+        let are_pinned = offers::are_pinned_by(self.tracker, self.node, &tops, owner).await?;
+        let is_pinned: HashMap<Cid, bool> = tops.into_iter().zip(are_pinned).collect();
+        uploads.retain(|kept| kept.tops.iter().all(|top| is_pinned[top]));
+        self.release(&uploads).await
     }
 
-    /// Returns for the tops of these uploads the pins whose root is the same block.
-    async fn pins_of(&self, uploads: &[KeptUpload]) -> Result<HashMap<Cid, Vec<Item>>> {
-        let mut forms = Vec::new();
-        for top in uploads.iter().flat_map(|kept| &kept.tops) {
-            let all = offers::readings(top).into_iter().chain(Cid::new_v0(*top.hash()));
-            forms.extend(all.map(|form| (*top, form.to_bytes())));
+    /// Returns the pins whose roots are tops of these uploads.
+    async fn pins_of(&self, uploads: &[KeptUpload]) -> Result<Vec<Item>> {
+        let forms = |top: &Cid| offers::readings(top).into_iter().chain(Cid::new_v0(*top.hash()));
+        let mut keys: Vec<Vec<u8>> =
+            uploads.iter().flat_map(|kept| &kept.tops).flat_map(forms).map(|cid| cid.to_bytes()).collect();
+        keys.dedup();
+        let mut pins = Vec::new();
+        for some in keys.chunks(PAGE) {
+            pins.extend(self.tracker.store.get(CidBytes::of_list(some)).await?.into_values());
         }
-        forms.dedup();
-        let mut pins: HashMap<Cid, Vec<Item>> = HashMap::new();
-        for some in forms.chunks(PAGE) {
-            let keys: Vec<Vec<u8>> = some.iter().map(|(_, key)| key.clone()).collect();
-            let items = self.tracker.store.get(CidBytes::of_list(&keys)).await?;
-            for (top, key) in some {
-                if let Some(item) = items.get(CidBytes::of(key)).filter(|item| item.assignment != Assignment::Removed) {
-                    pins.entry(*top).or_default().push(item.clone());
-                }
-            }
-        }
+        pins.retain(|item| item.assignment != Assignment::Removed);
         Ok(pins)
     }
 

@@ -84,7 +84,7 @@ impl Review {
         };
         let time_left = node.retention().map(|time| time.saturating_add(DEFAULT_PROTECTION).saturating_sub(oldest));
         UnpinnedContent {
-            kept_bytes: node.unpinned_sums().bytes,
+            kept_bytes: node.unpinned_sums().bytes.min(node.usage().size_bytes),
             expiring_bytes: leased_bytes + garbage.map_or(0, |garbage| garbage.bytes),
             seconds_left: time_left.map(|time| time.as_secs()),
         }

@@ -142,7 +142,7 @@ pub struct AddContext {
 }
 
 impl AddContext {
-    fn has_quota(&self, user: &str) -> bool {
+    pub(super) fn has_quota(&self, user: &str) -> bool {
         let Some(directory) = self.accounts.as_ref().and_then(|accounts| accounts.current()) else { return false };
         directory.accounts.users.iter().any(|account| account.name == user && account.quota_bytes.is_some())
     }
