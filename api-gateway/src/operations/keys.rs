@@ -4,12 +4,11 @@
 use pinfold_common::ids::{cid_from_bytes, shorten};
 use pinfold_common::model::names::{self, key};
 use pinfold_common::model::pin::{PinOptions, PinRequest};
-use pinfold_common::model::request::Depth;
 use pinfold_common::model::requests::Requests;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::consensus::Consistency;
 use pinfold_proto::types::configure_name::Existence;
-use pinfold_proto::types::{ConfigureName, Name, Requester};
+use pinfold_proto::types::{ConfigureName, Kept, Name, Requester};
 
 use super::{DEFAULT_KEY, Operations, Permission};
 use crate::auth::User;
@@ -21,11 +20,16 @@ pub struct Key {
 }
 
 impl Operations {
-    /// The user's own keys come first. Those of others go by their labels, so that nobody can imitate a key.
     pub async fn keys(&self, user: &User) -> Result<Vec<Key>> {
+        Ok(self.present_and_lost_keys(user).await?.into_iter().filter(|key| key.name.has_key).collect())
+    }
+
+    /// A restore without keys leaves their names. The user's own come first. Those of others go by their labels, so that
+    /// nobody can imitate a key.
+    async fn present_and_lost_keys(&self, user: &User) -> Result<Vec<Key>> {
         let own_default = self.default_key(user).await?;
         let mut names = self.names(user).await?;
-        names.retain(|name| name.has_key && (name.name != DEFAULT_KEY || name.name == own_default));
+        names.retain(|name| name.following.is_none() && (name.name != DEFAULT_KEY || name.name == own_default));
         names.sort_by_key(|name| (name.is_foreign, name.key_name.is_empty()));
         let key_of = |name: Name| {
             let title = if name.name == own_default {
@@ -41,7 +45,7 @@ impl Operations {
     }
 
     async fn find_key(&self, user: &User, title: &str) -> Result<Option<Name>> {
-        Ok(self.keys(user).await?.into_iter().find(|key| key.title == title).map(|key| key.name))
+        Ok(self.present_and_lost_keys(user).await?.into_iter().find(|key| key.title == title).map(|key| key.name))
     }
 
     async fn existing_key(&self, user: &User, title: &str) -> Result<Name> {
@@ -53,16 +57,24 @@ impl Operations {
     pub async fn create_key(&self, user: &User, title: &str, imported: Option<Vec<u8>>) -> Result<Name> {
         key::check_name(title)?;
         user.require_role(Permission::Pin)?;
-        if self.find_key(user, title).await?.is_some() {
-            return Err(key::exists(title));
-        }
         let mut request = ConfigureName {
             name: title.to_owned(),
             existence: Existence::MustBeNew.into(),
             key: imported,
             ..ConfigureName::default()
         };
-        if title == DEFAULT_KEY {
+        if let Some(name) = self.find_key(user, title).await? {
+            if name.has_key || name.is_foreign {
+                return Err(key::exists(title));
+            }
+            if request.key.is_none() {
+                return Err(Error::rejected(format!(
+                    "the key {title} was not in the backup; use key/import or key/rm"
+                )));
+            }
+            request.name = name.name;
+            request.set_existence(Existence::MustExist);
+        } else if title == DEFAULT_KEY {
             request.name = self.default_key(user).await?;
         } else if !self.is_free_label(title).await? {
             request.name = format!("key-{:016x}", rand::random::<u64>());
@@ -72,7 +84,8 @@ impl Operations {
     }
 
     async fn is_free_label(&self, label: &str) -> Result<bool> {
-        let is_label = names::check_name(label).is_ok() && !names::is_preview_label(label);
+        let is_reserved = names::is_preview_label(label) || label.starts_with(&format!("{DEFAULT_KEY}-"));
+        let is_label = names::check_name(label).is_ok() && !is_reserved;
         Ok(is_label && self.all_names().await?.iter().all(|name| name.name != label))
     }
 
@@ -87,10 +100,14 @@ impl Operations {
             return Err(Error::rejected("cannot overwrite key with name 'self'"));
         }
         let name = self.existing_key(user, old).await?;
-        if name.is_foreign || (name.owner != user.name() && !user.is_admin()) {
-            return Err(Error::new(Code::PermissionDenied, format!("the key {old} belongs to another user")));
+        let replaced = self.find_key(user, new).await?.filter(|_| old != new);
+        if let Some(foreign) = replaced.iter().chain([&name]).find(|name| name.is_foreign) {
+            return Err(Error::new(
+                Code::PermissionDenied,
+                format!("the key {} belongs to another user", foreign.name),
+            ));
         }
-        let replaces = old != new && self.find_key(user, new).await?.is_some();
+        let replaces = replaced.is_some();
         if replaces && !may_replace {
             return Err(Error::rejected("key by that name already exists, refusing to overwrite"));
         }
@@ -130,17 +147,20 @@ impl Operations {
     async fn keep_version(&self, user: &User, name: &Name, cid: Cid) -> Result<()> {
         let owner = if name.is_foreign && !name.orphaned { &name.owner } else { user.name() };
         let Some(pin) = self.cluster.get(cid.to_bytes(), Consistency::Linearizable).await?.pin else { return Ok(()) };
-        if Requests::of(&pin).of_owner(owner).is_some_and(|own| own.needs.depth == Depth::Recursive) {
-            return Ok(());
-        }
+        let requests = Requests::of(&pin);
+        let Some(of_name) = requests.of_owner(&names::holder(name).user) else { return Ok(()) };
+        let own = requests.of_owner(owner);
+        let copies = own.map_or(of_name.needs, |own| own.needs.with(of_name.needs)).copies;
         let options = PinOptions {
             name: key::name_of(name).to_owned(),
-            replication_factor_min: name.replication_factor_min,
-            replication_factor_max: name.replication_factor_max,
+            replication_factor_min: copies.min_factor(),
+            replication_factor_max: copies.max_factor(),
             ..PinOptions::default()
         };
+        // The name would have kept the content beyond the expiry of its owner's pin.
+        let kept = Kept { name: own.is_some(), metadata: true, origins: true, ..Kept::default() };
         let requester =
             Some(Requester { user: owner.to_owned(), ..Requester::default() }).filter(|_| !owner.is_empty());
-        self.pin(user, PinRequest { options, requester, ..PinRequest::new(cid) }, Vec::new()).await.map(drop)
+        self.pin(user, PinRequest { options, kept, requester, ..PinRequest::new(cid) }, Vec::new()).await.map(drop)
     }
 }

@@ -235,7 +235,8 @@ fn check_against_others(name: &Name, all: &Names) -> Result<()> {
             return Err(Error::rejected(format!("the name {} has the domain {domain} already", other.name)));
         }
         if !name.id.is_empty() && other.id == name.id {
-            return Err(Error::rejected(format!("the name {} has this key already", other.name)));
+            let label = if other.owner == name.owner { &other.name } else { "of another user" };
+            return Err(Error::rejected(format!("the name {label} has this key already")));
         }
     }
     Ok(())

@@ -111,21 +111,29 @@ async fn unpinned_content_is_charged_but_not_beside_its_pin() {
 async fn tenants_have_their_own_keys_and_removing_one_unpins_nothing() {
     let cluster = with_tenants().await;
     let (bob, eve) = (Rpc(&cluster, BOB), Rpc(&cluster, EVE));
-    for title in ["blog", "Site.example.org"] {
+    for (title, options) in [("blog", "pin=false"), ("Site.example.org", "expire-in=1h")] {
         let own = bob.ok(&format!("key/gen?arg={title}")).await.json();
         assert!(eve.call(&format!("key/rm?arg={title}")).await.text().contains("no key named"));
         let other = eve.ok(&format!("key/gen?arg={title}")).await.json();
         assert_ne!(own["Id"], other["Id"]);
         assert_eq!(eve.ok("key/list").await.json()["Keys"], json!([other]));
 
-        let cid = eve.add("pin=false", title.len() as u64, 1000).await.unwrap();
+        let cid = eve.add(options, title.len() as u64, 1000).await.unwrap();
         assert_eq!(eve.ok(&format!("name/publish?arg={cid}&key={title}")).await.json()["Name"], other["Id"]);
         let site = Request::line("GET /").header("Host", &format!("{}.localhost", title.to_lowercase()));
-        assert_ne!(site.send(&cluster.port(0, "ipfs.gateway")).await.unwrap().status, 200);
+        assert_ne!(
+            site.send(&cluster.port(0, "ipfs.gateway")).await.unwrap().body,
+            content::bytes(title.len() as u64, 1000)
+        );
 
         eve.ok(&format!("key/rm?arg={title}")).await;
+        let pin = Request::line(&format!("GET /allocations/{cid}")).header("Authorization", EVE);
+        assert_eq!(pin.send(&cluster.peer(0).api).await.unwrap().json()["expire_at"], "0001-01-01T00:00:00Z");
         eve.ok(&format!("pin/rm?arg={cid}")).await;
     }
+    let ann = Rpc(&cluster, ANN);
+    ann.ok("key/gen?arg=mine").await;
+    assert_eq!(ann.call("key/rename?arg=mine&arg=blog&force=true").await.status, 403);
     assert_eq!(bob.ok("key/list").await.json()["Keys"].as_array().unwrap().len(), 2);
 }
 
