@@ -40,6 +40,8 @@ async fn a_link_allows_one_upload_in_the_whole_cluster() {
     assert_eq!(upload(&cluster, 1, &link, &[0; 1001]).await.status, 413);
     let two = Request::new("POST", &link).multipart(&[Part::file("a", b"a"), Part::file("b", b"b")]);
     assert_eq!(two.send(&cluster.peer(0).api).await.unwrap().status, 400);
+    let unfilled = Request::new("POST", &link).multipart(&[Part::file("", b"")]);
+    assert_eq!(unfilled.send(&cluster.peer(0).api).await.unwrap().status, 400);
 
     let data = [[1; 1000], [2; 1000]];
     let replies = tokio::join!(upload(&cluster, 0, &link, &data[0]), upload(&cluster, 1, &link, &data[1]));
@@ -54,6 +56,10 @@ async fn a_link_allows_one_upload_in_the_whole_cluster() {
     let other = issue(&cluster, BOB, "max-size=1000&name=second&replication=1&expire-in=2h").await;
     assert_eq!(cid_of(&upload(&cluster, 0, &other, &data).await), cid);
     assert_eq!(send(&cluster, BOB, &get).await.json(), pin);
+    assert_eq!(cid_of(&send(&cluster, BOB, &format!("GET {other}")).await), cid);
+    for (terms, status) in [("max-size=9&expire-in=2h", 200), ("max-size=9", 409)] {
+        assert_eq!(upload(&cluster, 0, &issue(&cluster, BOB, terms).await, b"brief").await.status, status);
+    }
 
     assert_eq!(send(&cluster, BOB, &format!("DELETE /pins/{cid}")).await.status, 200);
     assert_eq!(cid_of(&upload(&cluster, 1, &link, &data).await), cid, "a retry gets the same answer");

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -28,6 +28,8 @@ use crate::config::Anonymous;
 
 /// The address that is used for clients whose real address is unknown.
 const UNKNOWN_CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
+/// An invalid upload link may have to wait this long too.
+const CATCH_UP_DEADLINE: Duration = Duration::from_secs(1);
 
 pub struct Credentials {
     /// The users in `basic_auth_credentials`; `None` if it is not set.
@@ -182,7 +184,11 @@ impl Credentials {
     }
 
     /// Checks an upload link, and whether its issuer could still upload with the same credentials.
-    pub fn check_link(&self, text: &str) -> Result<Link> {
+    pub async fn check_link(&self, text: &str) -> Result<Link> {
+        // The peer that has issued the link may be ahead of this one.
+        if let Some(revision) = links::revision(text) {
+            let _ = tokio::time::timeout(CATCH_UP_DEADLINE, self.accounts.wait_for(revision)).await;
+        }
         let directory = self.accounts.current().ok_or_else(|| Error::unavailable("the peer is starting; try again"))?;
         let opened = directory.session_key.as_ref().and_then(|key| links::open(key, text));
         let (id, claims) = opened.ok_or_else(|| links::refused("is not valid"))?;
@@ -209,7 +215,7 @@ impl Credentials {
         };
         let may_upload = !account.is_suspended && account.rights.permission >= Permission::Pin;
         let is_current = !is_revocable(&account, &proof) || self.accounts.is_current();
-        let rights = Rights { permission: Permission::Pin, is_tenant: true, names: Vec::new() };
+        let rights = account.rights.clone();
         let login = Login { account, proof, rights, is_current };
         let is_valid = directory.still_allows(&login) && !directory.has_expired(&login, Timestamp::now().seconds);
         (may_upload && is_valid).then_some(login)

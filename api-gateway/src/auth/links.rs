@@ -13,7 +13,9 @@ use super::user::{Proof, User};
 
 /// Proxies accept URLs of about 8 KiB.
 const MAX_TEXT_BYTES: usize = 4096;
-const ID_BYTES: usize = 16;
+/// An ID consists of random bytes, and the revision of the accounts at which the link was issued.
+const RANDOM_BYTES: usize = 16;
+const ID_BYTES: usize = RANDOM_BYTES + 8;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Claims {
@@ -74,7 +76,7 @@ impl Issuer {
 pub struct Link {
     pub id: Vec<u8>,
     pub claims: Claims,
-    /// The issuer, with the rights of a tenant. Use it for nothing but the upload.
+    /// The issuer. Use it for nothing but the upload.
     pub user: User,
 }
 
@@ -89,8 +91,8 @@ fn cipher(session_key: &hmac::Key, id: &[u8]) -> Option<(LessSafeKey, Nonce)> {
     Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN])))
 }
 
-pub fn seal(session_key: &hmac::Key, claims: &Claims) -> Result<String> {
-    let id: [u8; ID_BYTES] = rand::random();
+pub fn seal(session_key: &hmac::Key, revision: u64, claims: &Claims) -> Result<String> {
+    let id = [&rand::random::<[u8; RANDOM_BYTES]>()[..], &revision.to_be_bytes()].concat();
     let mut sealed = claims.encode_to_vec();
     cipher(session_key, &id)
         .and_then(|(key, nonce)| key.seal_in_place_append_tag(nonce, Aad::empty(), &mut sealed).ok())
@@ -100,6 +102,11 @@ pub fn seal(session_key: &hmac::Key, claims: &Claims) -> Result<String> {
         return Err(Error::invalid(format!("the link would be longer than {MAX_TEXT_BYTES} bytes; use less metadata")));
     }
     Ok(text)
+}
+
+/// The revision of the accounts that a peer needs to judge a link. It is not verified yet.
+pub(super) fn revision(text: &str) -> Option<u64> {
+    Some(u64::from_be_bytes(URL_SAFE_NO_PAD.decode(text).ok()?.get(RANDOM_BYTES..ID_BYTES)?.try_into().ok()?))
 }
 
 /// Returns the ID and the claims. The caller must check the expiry and the issuer.
@@ -119,9 +126,10 @@ mod tests {
     fn only_an_unchanged_link_of_the_same_cluster_opens() {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &[1; 32]);
         let claims = Claims { expire_at_seconds: 7, ..Claims::default() };
-        let text = seal(&key, &claims).unwrap();
+        let text = seal(&key, 5, &claims).unwrap();
         assert_eq!(open(&key, &text).unwrap().1, claims);
-        assert_ne!(seal(&key, &claims).unwrap(), text);
+        assert_eq!(revision(&text), Some(5));
+        assert_ne!(seal(&key, 5, &claims).unwrap(), text);
 
         assert!(open(&hmac::Key::new(hmac::HMAC_SHA256, &[2; 32]), &text).is_none());
         for at in 0..text.len() {

@@ -24,7 +24,7 @@ const REST: Table = Table {
         POST /pins/ipfs/{path}, POST /pins/ipns/{path}, POST /pins/ipld/{path}, DELETE /pins/ipfs/{path},
         DELETE /pins/ipns/{path}, DELETE /pins/ipld/{path}, GET /search, GET /usage, GET /events, GET /names,
         GET /names/{name}, POST /names/{name}, DELETE /names/{name}, POST /names/{name}/rollback,
-        POST /names/{name}/promote, POST /upload-links, POST /upload,
+        POST /names/{name}/promote, POST /upload-links, POST /upload, GET /upload,
         POST /names/{name}/settings, GET /health/bandwidth",
     closed: "GET /id, GET /peers, GET /health/graph, GET /health/alerts, GET /monitor/metrics,
         GET /health/findings, GET /health/survival,

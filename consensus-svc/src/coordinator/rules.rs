@@ -161,10 +161,14 @@ pub fn pin(
     if earlier.is_none() {
         check_changeable(asked, &requests)?;
     }
-    if let Some((earlier, existing)) = earlier.as_ref().zip(existing.as_ref())
-        && asked.upload.as_ref().is_some_and(|upload| upload.only_adds)
-    {
-        return unchanged(earlier, existing, context);
+    if let Some(existing) = existing.as_ref().filter(|_| asked.upload.as_ref().is_some_and(|upload| upload.only_adds)) {
+        // Administrators see the pins from before the first user as their own.
+        let is_admin = owners::restricted_user(asked.requester.as_ref()).is_none();
+        let anonymous = earlier_request(&requests, NOBODY, context.now).filter(|_| is_admin);
+        if let Some(own) = earlier.as_ref().or(anonymous) {
+            check_keeps(own, asked)?;
+            return Ok(Draft::new(existing.as_ref().clone(), Some(existing.clone()), context.peers));
+        }
     }
     let whole = existing.as_deref().map(|pin| Request::of_pin(pin, Owner::Anonymous));
     let precedents = Precedents::new(asked, &requests, earlier.as_ref(), whole.as_ref());
@@ -210,12 +214,14 @@ pub fn pin(
     Ok(draft)
 }
 
-/// Leaves a pin as it is after an upload. Fails if it would not keep what has been uploaded.
-fn unchanged(earlier: &Request, existing: &Arc<types::Pin>, context: RuleContext) -> Result<Draft> {
-    if is_direct(earlier.needs.depth.max_depth()) {
-        return Err(Error::rejected("the content has a direct pin, which this upload may not change"));
+/// Fails unless an existing request keeps all of an upload for as long as that asks.
+fn check_keeps(existing: &Request, upload: &PinRequest) -> Result<()> {
+    let expire_at = upload.options.expire_at;
+    let asked = if expire_at.is_unset() { Expiry::Never } else { Expiry::At(expire_at.seconds) };
+    if is_direct(existing.needs.depth.max_depth()) || existing.needs.expiry < asked {
+        return Err(Error::rejected("the content has a pin that is direct or expires earlier, and may not be changed"));
     }
-    Ok(Draft::new(existing.as_ref().clone(), Some(existing.clone()), context.peers))
+    Ok(())
 }
 
 /// A change by a tenant must not add a request beside a name or a pin object, because that would outlive them.

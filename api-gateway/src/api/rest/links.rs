@@ -6,7 +6,7 @@ use http::{HeaderValue, Method, Request, StatusCode};
 use pinfold_common::ids::peers_to_bytes;
 use pinfold_common::size::parse_size;
 use pinfold_common::time::{Timestamp, parse_duration};
-use pinfold_common::{Error, Result};
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::api::CreateUploadLinkRequest;
 use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
@@ -17,6 +17,7 @@ use super::{Call, Rest};
 use crate::api::revocation::revocable_request;
 use crate::api::{multipart, pin_options};
 use crate::auth::User;
+use crate::auth::links::Link;
 use crate::operations::add::link::{PARAMETER, TOO_LARGE};
 
 /// Maximum number of received pieces that wait to be stored.
@@ -31,6 +32,7 @@ impl Rest {
         };
         answer.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
         answer.headers_mut().insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("*"));
+        answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         answer
     }
 }
@@ -62,13 +64,23 @@ impl Call<'_> {
         Ok(answer)
     }
 
+    async fn link(&self) -> Result<Link> {
+        match self.query.get(PARAMETER) {
+            "" => Err(Error::invalid(format!("parameter {PARAMETER} is required; see POST /upload-links"))),
+            text => self.rest.access_control.credentials.check_link(text).await,
+        }
+    }
+
+    pub(super) async fn result_of_link(&self) -> Result<Answer> {
+        let root = self.rest.operations.result_of_link(&self.link().await?).await?;
+        let root = root.ok_or_else(|| Error::not_found("nothing has been uploaded with this link"))?;
+        Ok(respond::json(&json!({ "cid": root.to_string() })))
+    }
+
     /// Answers only when the upload has ended, because pages cannot read trailers.
     pub(super) async fn upload_with_link(&self, body: Body) -> Result<Answer> {
         let credentials = &self.rest.access_control.credentials;
-        let link = match self.query.get(PARAMETER) {
-            "" => Err(Error::invalid(format!("parameter {PARAMETER} is required; see POST /upload-links"))),
-            text => credentials.check_link(text),
-        };
+        let link = self.link().await;
         let boundary = multipart::boundary(&self.parts.headers)?;
         let request_bytes = http_body::Body::size_hint(&body).lower();
         let body = revocable_request(body, link.as_ref().ok().and_then(|link| credentials.revocation(&link.user)));
@@ -81,7 +93,9 @@ impl Call<'_> {
             Err(error) if error.message.starts_with(TOO_LARGE) => {
                 Ok(respond::error_with_status(&error, StatusCode::PAYLOAD_TOO_LARGE))
             }
-            Err(error) => Err(error),
+            Err(error) if error.code == Code::Rejected => Ok(respond::error_with_status(&error, StatusCode::CONFLICT)),
+            // The end of the link may be the cause.
+            Err(error) => self.link().await.and(Err(error)),
         }
     }
 }

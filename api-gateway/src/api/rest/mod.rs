@@ -130,6 +130,7 @@ impl Call<'_> {
             Route::RemovePeer { peer } => self.remove_peer(peer).await,
             Route::Add => self.add(body).await,
             Route::CreateUploadLink => self.create_upload_link().await,
+            Route::ResultOfLink => self.result_of_link().await,
             Route::UploadWithLink => Box::pin(self.upload_with_link(body)).await,
             Route::Allocations => self.allocations().await,
             Route::Allocation { cid } => self.allocation(cid).await,

@@ -19,6 +19,7 @@ pub enum Route<'a> {
     Add,
     CreateUploadLink,
     UploadWithLink,
+    ResultOfLink,
     Allocations,
     Allocation {
         cid: &'a str,
@@ -208,7 +209,7 @@ const fn delete(
     Entry { method: Method::DELETE, pattern, permission, parameters, route }
 }
 
-pub static ROUTES: [Entry; 43] = [
+pub static ROUTES: [Entry; 44] = [
     get("/id", READ, &[], |_| Route::Id),
     get("/version", READ, &[], |_| Route::Version),
     get("/health", None, &[], |_| Route::Health),
@@ -218,6 +219,7 @@ pub static ROUTES: [Entry; 43] = [
     post("/add", PIN, &[PIN_OPTIONS, ADD_OPTIONS], |_| Route::Add),
     post("/upload-links", PIN, &[LINK_TERMS], |_| Route::CreateUploadLink),
     post("/upload", None, &[&["upload-link"]], |_| Route::UploadWithLink),
+    get("/upload", None, &[&["upload-link"]], |_| Route::ResultOfLink),
     get("/allocations", READ, &[PAGE, &["filter", "consistent"]], |_| Route::Allocations),
     get("/allocations/{cid}", READ, &[PIN_OPTIONS, &["consistent"]], |cid| Route::Allocation { cid }),
     get("/pins", READ, &[LOCAL, PAGE, &["filter", "cids"]], |_| Route::StatusAll),

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
-use pinfold_common::ids::peers_from_bytes;
+use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
 use pinfold_common::model::pin::{MAX_USER_ALLOCATIONS, PinOptions};
 use pinfold_common::rpc::channel::call;
 use pinfold_common::shutdown::Shutdown;
@@ -36,6 +36,7 @@ pub const TOO_LARGE: &str = "the upload is larger than its link allows";
 const MAX_OVERHEAD_BYTES: u64 = 4 << 20;
 /// Approximate size of a link in a folder, without its name.
 const ENTRY_BYTES: usize = 64;
+const DESCRIBED_ID_BYTES: usize = 6;
 const DEFAULT_LIFETIME_SECONDS: u64 = 3600;
 const MAX_LIFETIME_SECONDS: u64 = 7 * 24 * 3600;
 
@@ -74,7 +75,9 @@ impl Operations {
         let key = session_key().ok_or_else(|| Error::unavailable("the key for upload links is not known yet"))?;
         let request = PositionCall { consistency: Consistency::Local.into() };
         let lineage = call("identify the state", READ_DEADLINE, self.cluster.pins().position(request)).await?.lineage;
-        let text = links::seal(&key, &Claims { terms, expire_at_seconds, lineage, issuer: Issuer::of(user, &key) });
+        let revision = self.accounts.current().map_or(0, |directory| directory.accounts.revision);
+        let text =
+            links::seal(&key, revision, &Claims { terms, expire_at_seconds, lineage, issuer: Issuer::of(user, &key) });
         audit::record(user, "create an upload link", &params.pin.name, &text);
         let text = text?;
         Ok(UploadLink { path: format!("{PATH}?{PARAMETER}={text}"), expire_at_seconds })
@@ -93,12 +96,31 @@ impl Operations {
             return Err(too_large(max_bytes));
         }
         let attempt = self.link_attempts.begin(&link.id);
-        let uploading = self.store_for_link(link, request_bytes, limited(input, max_bytes));
+        let uploading = self.store_for_link(link, request_bytes, only_files(limited(input, max_bytes)));
         let replaced = || Err(Error::invalid("another upload with the same link has begun"));
         let uploaded = attempt.race(uploading).await.unwrap_or_else(replaced);
         let root = uploaded.as_ref().map(Cid::to_string).unwrap_or_default();
         audit::record(&link.user, "add with an upload link", &root, &uploaded);
         uploaded.map_err(for_holder)
+    }
+
+    /// The root of the upload that a link has made, if any.
+    pub async fn result_of_link(&self, link: &Link) -> Result<Option<Cid>> {
+        let used = self.uploads.target.use_link(identity_of(link)).await.map_err(for_holder)?;
+        used.is_pinned.then(|| cid_from_bytes(&used.root)).transpose()
+    }
+
+    /// An attempt whose connection or gateway is dead would take up the quota that its successor needs.
+    async fn cancel_attempts(&self, user: &User, description: &str) -> Result<()> {
+        for upload in self.unfinished_uploads(user).await? {
+            if upload.description == description
+                && let Err(error) = self.cancel_upload(user, upload.id).await
+                && error.code != Code::NotFound
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     async fn store_for_link(
@@ -107,10 +129,10 @@ impl Operations {
         request_bytes: u64,
         input: impl Stream<Item = Result<Input>> + Send + Unpin,
     ) -> Result<Cid> {
-        let Claims { expire_at_seconds, lineage, .. } = link.claims;
-        let identity = UseLinkCall { id: link.id.clone(), expire_at_seconds, lineage, ..UseLinkCall::default() };
+        let identity = identity_of(link);
         let mut params = params_of(&link.claims.terms)?;
         params.placing.expected_bytes = request_bytes;
+        params.description = format!("upload link {}", hex::encode(&link.id[..DESCRIBED_ID_BYTES]));
         let context = self.uploads.for_next_upload(&link.user);
 
         let earlier = context.target.use_link(identity.clone()).await?;
@@ -120,10 +142,18 @@ impl Operations {
             let root = add_silently(&context, AddParams { no_pin: true, ..params }, input).await?;
             return check_same(&earlier.root, &root).map(|()| root);
         }
+        if context.has_quota(link.user.name()) {
+            self.cancel_attempts(&link.user, &params.description).await?;
+        }
         let root = add_silently(&context, AddParams { link: Some(identity.clone()), ..params }, input).await?;
         context.target.use_link(UseLinkCall { root: root.to_bytes(), is_pinned: true, ..identity }).await?;
         Ok(root)
     }
+}
+
+fn identity_of(link: &Link) -> UseLinkCall {
+    let Claims { expire_at_seconds, lineage, .. } = link.claims;
+    UseLinkCall { id: link.id.clone(), expire_at_seconds, lineage, ..UseLinkCall::default() }
 }
 
 /// Binds a link to the root of its upload. `others` are further roots.
@@ -173,7 +203,6 @@ fn params_of(terms: &CreateUploadLinkRequest) -> Result<AddParams> {
         shape,
         pin: PinOptions::try_from(terms.pin.clone().unwrap_or_default())?,
         placing: Placing { user_allocations: peers_from_bytes(&terms.user_allocations)?, ..Placing::default() },
-        description: "upload link".to_owned(),
         ..AddParams::default()
     })
 }
@@ -194,11 +223,25 @@ fn limited(
         match &input {
             Input::Data(data) => data_bytes += data.len() as u64,
             Input::Directory { path, .. } | Input::File { path, .. } => path_bytes += size_of_path(path) as u64,
-            Input::Symlink { path, target, .. } => path_bytes += (size_of_path(path) + target.len()) as u64,
+            Input::Symlink { path, target, .. } => {
+                path_bytes += size_of_path(path) as u64;
+                data_bytes += target.len() as u64;
+            }
             Input::EndOfFile => {}
         }
         let fits = data_bytes + path_bytes.saturating_sub(MAX_OVERHEAD_BYTES) <= max_bytes;
         if fits { Ok(input) } else { Err(too_large(max_bytes)) }
+    })
+}
+
+/// Leaves out the parts of a form that have no file name: its text fields, and inputs in which no file was chosen.
+fn only_files(input: impl Stream<Item = Result<Input>> + Unpin) -> impl Stream<Item = Result<Input>> + Unpin {
+    let mut has_name = true;
+    input.filter(move |input| {
+        if let Ok(Input::Directory { path, .. } | Input::File { path, .. } | Input::Symlink { path, .. }) = input {
+            has_name = !path.is_empty();
+        }
+        std::future::ready(has_name || input.is_err())
     })
 }
 
@@ -210,6 +253,9 @@ fn for_holder(error: Error) -> Error {
     tracing::warn!(%error, "an upload with a link has failed");
     if matches!(error.code, Code::OverQuota | Code::StorageFull) {
         return Error::new(error.code, "there is no space for the upload");
+    }
+    if error.code == Code::Rejected {
+        return Error::rejected("the upload was cancelled, or its content is stored on other terms already");
     }
     Error::new(error.code, "the upload could not be stored; try again with the same link")
 }
