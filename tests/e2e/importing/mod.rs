@@ -106,9 +106,10 @@ async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
 
     std::fs::write(&file, "only in the mutable files").unwrap();
     let mutable = ipfs(&["add", "-Q", "--pin=false", "--to-files=/photo", file.to_str().unwrap()]);
+    ipfs(&["pin", "add", "--recursive=false", &ipfs(&["files", "stat", "--hash", "/"])]);
     ipfs(&["key", "gen", "blog"]);
     let (_, _, notes) = embedded.run_ctl(0, &["import", "kubo", &old.api]).await;
-    assert!(notes.contains("--files") && notes.contains("IPNS keys (blog)"), "{notes}");
+    assert!(notes.contains("--files") && notes.contains("IPNS keys (self, blog)"), "{notes}");
     embedded.ctl_prints(0, &["import", "kubo", "--files", &old.api]).await;
     assert_eq!(embedded.ctl_prints(0, &["cat", &mutable]).await, "only in the mutable files");
     drop(old);

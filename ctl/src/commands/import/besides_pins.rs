@@ -38,7 +38,7 @@ async fn root_of_files(kubo: &Kubo) -> Result<Option<Root>, String> {
 pub async fn include_files(kubo: &mut Kubo) -> Outcome {
     let root = root_of_files(kubo).await.map_err(|error| Failure::local("reading the mutable files of Kubo", error))?;
     match root {
-        Some(root) => kubo.add_pin(root.hash, "mutable files"),
+        Some(root) => kubo.add_files(root.hash),
         None => output::note("the node has no mutable files"),
     }
     Ok(())
@@ -64,10 +64,6 @@ async fn note_on_keys(kubo: &Kubo) -> Option<String> {
     let names = match kubo.json::<Keys>("key/list").await {
         Ok(Keys { keys }) => {
             let mut names: Vec<String> = keys.iter().map(|key| one_line(&key.name)).collect();
-            // Every node has this key, but few have published with it.
-            if kubo.json::<serde_json::Value>("name/resolve?offline=true&recursive=false").await.is_err() {
-                names.retain(|name| name != "self");
-            }
             if names.len() > MAX_SHOWN_KEYS {
                 let more = names.split_off(MAX_SHOWN_KEYS).len();
                 names.push(format!("{more} more"));
@@ -77,7 +73,8 @@ async fn note_on_keys(kubo: &Kubo) -> Option<String> {
         Err(error) => format!("names unknown: {}", one_line(&error)),
     };
     Some(format!(
-        "Not imported: the IPNS keys ({names}). For each, run `ipfs key export <key>` on that machine, and then \
-         `ctl name key import <name> <key>.key`. The key `self` must be renamed first, with `ipfs key rotate -o <key>`."
+        "Not imported: the IPNS keys ({names}). For each, run `ipfs key export <key>` on that machine, then \
+         `ipfs --api /ip4/<peer>/tcp/9095 key import <key> <key>.key`, and publish again. To export `self`, stop Kubo and \
+         rename it with `ipfs key rotate -o <key>`."
     ))
 }

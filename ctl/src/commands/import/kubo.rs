@@ -32,10 +32,15 @@ pub struct Kubo {
     running: Option<Lines>,
     /// Listed after the pins of the node.
     added: Option<Found>,
+    pub id: String,
+    /// The CID of the mutable files, if they are imported.
+    pub files: Option<String>,
 }
 
 #[derive(Deserialize)]
 struct Identity {
+    #[serde(rename = "ID", default)]
+    id: String,
     #[serde(rename = "Addresses")]
     addresses: Option<Vec<String>>,
 }
@@ -100,8 +105,11 @@ impl Kubo {
             modes: vec![PinMode::Direct, PinMode::Recursive],
             running: None,
             added: None,
+            id: String::new(),
+            files: None,
         };
         let identity: Identity = kubo.json("id").await.map_err(failed)?;
+        kubo.id = identity.id;
         kubo.addresses = identity.addresses.unwrap_or_default();
         // Put loopback addresses last. IPFS nodes try only the first few addresses, and loopback addresses work only on
         // this machine.
@@ -132,9 +140,11 @@ impl Kubo {
         self.call(command).await?.json().await.map_err(|error| root_cause(&error).to_string())
     }
 
-    /// Lists this content as if the node had pinned it.
-    pub fn add_pin(&mut self, cid: String, name: &str) {
-        self.added = Some(Found { cid, name: name.to_owned(), origins: self.addresses.clone(), ..Found::default() });
+    /// Lists the root of the mutable files as if the node had pinned it.
+    pub fn add_files(&mut self, cid: String) {
+        self.files = Some(cid.clone());
+        self.added =
+            Some(Found { cid, name: "mutable files".to_owned(), origins: self.addresses.clone(), ..Found::default() });
     }
 
     async fn stream(&self, command: &str) -> Result<Body, String> {

@@ -30,7 +30,7 @@ use super::pin::bulk::{Bulk, Failures, Run};
 use super::pin::find;
 use crate::cli;
 use crate::cli::Encoding;
-use crate::client::{Client, Outcome};
+use crate::client::{Client, Failure, Outcome};
 use crate::output;
 
 const PARALLEL_LOOKUPS: usize = 16;
@@ -149,6 +149,7 @@ pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcom
         }
         Import::Kubo(arguments) => {
             let mut kubo = Kubo::connect(&arguments.address, arguments.token_file.as_deref()).await?;
+            check_is_other_node(client, &kubo).await?;
             if arguments.files {
                 besides_pins::include_files(&mut kubo).await?;
             }
@@ -168,6 +169,18 @@ pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcom
     let outcome = bulk.finish(work);
     left_behind.into_iter().for_each(output::note);
     outcome
+}
+
+/// A peer with `--as-kubo` answers at the address of the node that it has replaced.
+async fn check_is_other_node(client: &Client, kubo: &Kubo) -> Outcome {
+    // Tenants may not ask this.
+    let own = client.cluster().id(api::IdRequest {}).await.ok().and_then(|reply| reply.into_inner().ipfs);
+    let embedded = own.filter(|node| node.agent.starts_with("pinfold-embedded/"));
+    if embedded.is_some_and(|node| ids::peer_from_bytes(&node.id).is_ok_and(|id| id.to_string() == kubo.id)) {
+        let why = "this is the peer itself; start Kubo with its API on another port, and give that address";
+        return Err(Failure::local("reading the address", why));
+    }
+    Ok(())
 }
 
 async fn import_all(
@@ -208,9 +221,12 @@ async fn pin_page(
 
     let existing: Vec<_> =
         stream::iter(&pins).map(|(cid, _)| find(client, cid)).buffered(PARALLEL_LOOKUPS).try_collect().await?;
-    let pins: Vec<Planned> =
-        pins.into_iter().zip(existing).map(|((cid, found), existing)| plan(cid, found, existing, options)).collect();
-
+    let planned = pins.into_iter().zip(existing).map(|((cid, found), existing)| {
+        // A direct pin of their root does not keep the mutable files.
+        let is_files = matches!(provider, PinProvider::Kubo { kubo, .. } if kubo.files.as_ref() == Some(&found.cid));
+        plan(cid, found, existing.filter(|pin| !is_files || pin.max_depth != 0), options)
+    });
+    let pins: Vec<Planned> = planned.collect();
     if let PinProvider::Kubo { kubo, copies_content: true } = provider {
         copy::all(client, kubo, &pins, bulk).await?;
     }
