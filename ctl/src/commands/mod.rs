@@ -42,6 +42,7 @@ mod share;
 mod state;
 mod status;
 mod token;
+mod unfinished;
 mod up;
 mod uploads;
 mod usage;

@@ -2,19 +2,17 @@
 
 use std::time::Duration;
 
-use pinfold_common::Code;
 use pinfold_common::model::phrases::user_name;
-use pinfold_common::model::pin_filter::{Condition, selects};
 use pinfold_common::model::reservation::{State, charged_bytes, id_text, label, parse_id};
 use pinfold_common::time::Timestamp;
-use pinfold_proto::api::{CancelUploadRequest, CreateUploadLinkRequest, ListUploadsRequest};
-use pinfold_proto::types::{Pin, Reservation};
+use pinfold_proto::api::CreateUploadLinkRequest;
 use serde_json::json;
 
 use super::pin::options::PinOptions;
 use super::pin::{options, user_allocations};
+use super::unfinished::{cancel, list};
 use crate::cli::{self, Encoding};
-use crate::client::{Client, Failure, Outcome};
+use crate::client::{Client, Outcome};
 use crate::output::{self, one_line, size_text};
 
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -84,10 +82,6 @@ async fn link(client: &Client, encoding: Encoding, arguments: Link) -> Outcome {
     }
 }
 
-async fn list(client: &Client) -> Outcome<Vec<Reservation>> {
-    Ok(client.add().list_uploads(ListUploadsRequest {}).await?.into_inner().reservations)
-}
-
 async fn ls(client: &Client, encoding: Encoding) -> Outcome {
     let uploads = list(client).await?;
     let mut table = output::List::new(encoding, &["ID", "OWNER", "STATE", "RESERVED", "CONTENT", "BEGAN", "EXPIRES"]);
@@ -113,33 +107,4 @@ async fn ls(client: &Client, encoding: Encoding) -> Outcome {
         return Ok(());
     }
     table.finish()
-}
-
-async fn cancel(client: &Client, id: u64) -> Outcome {
-    let upload = client.add().cancel_upload(CancelUploadRequest { id }).await?.into_inner();
-    let size = size_text(charged_bytes(&upload));
-    output::note(format_args!("cancelled the upload {} ({}, {size})", id_text(id), one_line(label(&upload))));
-    Ok(())
-}
-
-/// The uploads of the owners that match all conditions, which must be about owners.
-pub async fn matching(client: &Client, conditions: &[Condition]) -> Outcome<Vec<Reservation>> {
-    let mut uploads = match list(client).await {
-        // A peer with 0.4.0 has no list.
-        Err(Failure::Api(error)) if error.code == Code::Incompatible => Vec::new(),
-        uploads => uploads?,
-    };
-    uploads.retain(|upload| selects(conditions, &Pin { owners: vec![upload.owner.clone()], ..Pin::default() }));
-    Ok(uploads)
-}
-
-/// Ignores the uploads that have ended meanwhile.
-pub async fn cancel_all(client: &Client, uploads: &[Reservation]) -> Outcome {
-    for upload in uploads {
-        match cancel(client, upload.id).await {
-            Err(Failure::Api(error)) if error.code == Code::NotFound => {}
-            cancelled => cancelled?,
-        }
-    }
-    Ok(())
 }

@@ -65,7 +65,7 @@ async fn the_proxy_treats_names_as_keys() {
         Request::line(&format!("POST /api/v0/{call}")).send(&cluster.port(0, "api.ipfsproxy")).await.unwrap()
     };
     let id = call("key/gen?arg=shop&type=ed25519").await.json()["Id"].as_str().unwrap().to_owned();
-    assert!(call("key/gen?arg=shop").await.text().contains("exists already"));
+    assert!(call("key/gen?arg=shop").await.text().contains("already exists"));
     assert_eq!(call("key/list?l=true").await.json()["Keys"][1], json!({"Name": "shop", "Id": id}));
     let published = call(&format!("name/publish?arg=/ipfs/{cid}&key={id}&ttl=5m0s&lifetime=48h0m0s")).await.json();
     assert_eq!(published, json!({"Name": id, "Value": format!("/ipfs/{cid}")}));

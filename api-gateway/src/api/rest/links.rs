@@ -14,8 +14,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::respond::{self, Answer};
 use super::{Call, Rest};
+use crate::api::multipart;
+use crate::api::pin_options;
 use crate::api::revocation::revocable_request;
-use crate::api::{multipart, pin_options};
 use crate::auth::User;
 use crate::auth::links::Link;
 use crate::operations::add::link::{PARAMETER, TOO_LARGE};

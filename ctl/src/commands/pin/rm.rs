@@ -10,7 +10,7 @@ use super::{is_kept, own_target, print_result, request_key};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::PinResult;
-use crate::commands::uploads;
+use crate::commands::unfinished;
 use crate::commands::wait::Target;
 use crate::output;
 use pinfold_common::model::pin_filter::Condition;
@@ -135,7 +135,7 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
     // Each pin object has its own labels, which a filter does not see.
     let with_objects = arguments.filter.iter().all(|condition| matches!(condition, Condition::Owner(_)));
     let how = Unpinning { purge: arguments.purge, with_objects };
-    let unfinished = if with_objects { uploads::matching(client, &arguments.filter).await? } else { Vec::new() };
+    let unfinished = if with_objects { unfinished::matching(client, &arguments.filter).await? } else { Vec::new() };
     if !unfinished.is_empty() {
         let count = output::count(unfinished.len(), "unfinished upload");
         output::note(format_args!("this also cancels {count}; see `ctl uploads ls`"));
@@ -162,7 +162,7 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
     if answer.map_err(|error| Failure::local("unpinning", error))? == Answer::No {
         return Ok(());
     }
-    uploads::cancel_all(client, &unfinished).await?;
+    unfinished::cancel_all(client, &unfinished).await?;
     let mut bulk = Bulk::new(client, encoding, Run::Real, "removed");
     let work = selected.remove(how, &mut bulk).await;
     bulk.finish(work)

@@ -1,0 +1,43 @@
+//! Finds and cancels unfinished uploads, for several commands.
+
+use pinfold_common::Code;
+use pinfold_common::model::pin_filter::{Condition, selects};
+use pinfold_common::model::reservation::{charged_bytes, id_text, label};
+use pinfold_proto::api::{CancelUploadRequest, ListUploadsRequest};
+use pinfold_proto::types::{Pin, Reservation};
+
+use crate::client::{Client, Failure, Outcome};
+use crate::output::{self, one_line, size_text};
+
+pub async fn list(client: &Client) -> Outcome<Vec<Reservation>> {
+    Ok(client.add().list_uploads(ListUploadsRequest {}).await?.into_inner().reservations)
+}
+
+pub async fn cancel(client: &Client, id: u64) -> Outcome {
+    let upload = client.add().cancel_upload(CancelUploadRequest { id }).await?.into_inner();
+    let size = size_text(charged_bytes(&upload));
+    output::note(format_args!("cancelled the upload {} ({}, {size})", id_text(id), one_line(label(&upload))));
+    Ok(())
+}
+
+/// The uploads of the owners that match all conditions, which must be about owners.
+pub async fn matching(client: &Client, conditions: &[Condition]) -> Outcome<Vec<Reservation>> {
+    let mut uploads = match list(client).await {
+        // A peer with 0.4.0 has no list.
+        Err(Failure::Api(error)) if error.code == Code::Incompatible => Vec::new(),
+        uploads => uploads?,
+    };
+    uploads.retain(|upload| selects(conditions, &Pin { owners: vec![upload.owner.clone()], ..Pin::default() }));
+    Ok(uploads)
+}
+
+/// Ignores the uploads that have ended meanwhile.
+pub async fn cancel_all(client: &Client, uploads: &[Reservation]) -> Outcome {
+    for upload in uploads {
+        match cancel(client, upload.id).await {
+            Err(Failure::Api(error)) if error.code == Code::NotFound => {}
+            cancelled => cancelled?,
+        }
+    }
+    Ok(())
+}
