@@ -1,7 +1,7 @@
 //! What this node wants from one other node. All pins share one window, which keeps the open wants below the limit of
 //! the other node, and their expected size within bounds.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +41,10 @@ const MAX_TIME_WITHOUT_BLOCK: Duration = Duration::from_secs(120);
 
 /// Silence after which a want for a block is sent again, because the node may have dropped its answer.
 const REPEAT_AFTER: Duration = Duration::from_secs(15);
+/// Kubo drops a want for a block that it is just sending. A want for one of the last blocks is therefore repeated after this
+/// time, and then at growing intervals.
+const EARLY_REPEAT: Duration = Duration::from_millis(500);
+const LAST_BLOCKS: usize = 64;
 
 /// Time after a want in which a node may send large messages.
 const DELIVERY_TIME: Duration = Duration::from_secs(300);
@@ -67,6 +71,7 @@ struct State {
     /// Changes of the wants that have not been sent yet.
     changes: HashMap<Hash, (Cid, Option<Wanted>)>,
     last_id: u64,
+    last_blocks: VecDeque<Hash>,
     /// The expected size of the next block.
     block_bytes: u32,
     progress_at: Instant,
@@ -96,6 +101,7 @@ impl Provider {
             waiters: HashMap::new(),
             changes: HashMap::new(),
             last_id: 0,
+            last_blocks: VecDeque::new(),
             block_bytes: USUAL_BLOCK_BYTES,
             progress_at: Instant::now(),
             delivered_at: Instant::now(),
@@ -125,14 +131,18 @@ impl Provider {
             silence_ends.min(delivered_at.max(asked_at) + MAX_TIME_WITHOUT_BLOCK)
         };
         let mut sent_at = asked_at;
-        let repeat_at = |sent_at: Instant| self.state.lock().progress_at.max(sent_at) + REPEAT_AFTER;
+        let may_be_dropped = self.state.lock().last_blocks.contains(cid.hash());
+        let repeat_at = |sent_at: Instant| match may_be_dropped {
+            true => sent_at + (sent_at - asked_at).clamp(EARLY_REPEAT, REPEAT_AFTER),
+            false => self.state.lock().progress_at.max(sent_at) + REPEAT_AFTER,
+        };
         while !self.window.is_closed() {
             match timeout_at(deadline().min(repeat_at(sent_at)), &mut answered).await {
                 Ok(answer) => return answer.map_or(Answer::Silent, |(answer, _)| answer),
                 Err(_) if Instant::now() >= deadline() => break,
                 Err(_) if Instant::now() >= repeat_at(sent_at) => {
                     sent_at = Instant::now();
-                    if kind == Kind::Block {
+                    if kind == Kind::Block || may_be_dropped {
                         self.send_want(&mut self.state.lock(), cid, kind);
                     }
                 }
@@ -193,6 +203,8 @@ impl Provider {
             let data = if is_small { Bytes::copy_from_slice(&payload.data) } else { payload.data };
 
             let mut state = self.state.lock();
+            state.last_blocks.truncate(LAST_BLOCKS - 1);
+            state.last_blocks.push_front(hash);
             for waiter in state.waiters.remove(&hash).unwrap_or_default() {
                 let size = u32::try_from(data.len()).unwrap_or(WINDOW_BYTES);
                 state.block_bytes = size.max(state.block_bytes - state.block_bytes / SIZE_DECAY);
@@ -262,9 +274,8 @@ impl Drop for Waiting<'_> {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn a_want_is_repeated_while_the_node_is_silent() {
-        let provider = Provider::new(PeerId::random());
+    /// Returns how often a want is sent to a silent node.
+    async fn count_wants(provider: &Provider) -> usize {
         let permit = provider.reserve(Kind::Block).await.unwrap();
         let mut sent = 0;
         let counting = async {
@@ -277,6 +288,14 @@ mod tests {
             answer = provider.ask(*crate::tests::block(1, 10).cid(), Kind::Block, permit) => assert!(matches!(answer, Answer::Silent)),
             () = counting => {}
         }
-        assert_eq!(sent, 4);
+        sent
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_want_is_repeated_while_the_node_is_silent_and_early_if_it_has_just_sent_the_block() {
+        let provider = Provider::new(PeerId::random());
+        assert_eq!(count_wants(&provider).await, 4);
+        provider.state.lock().last_blocks.push_front(*crate::tests::block(1, 10).cid().hash());
+        assert_eq!(count_wants(&provider).await, 9);
     }
 }
