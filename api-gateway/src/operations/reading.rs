@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipfs_unixfs::Verified;
-use ipfs_unixfs::content::{BlockSource, Resolved, resolve};
+use ipfs_unixfs::content::{BlockSource, ReadError, Reading, Resolved, resolve, resolve_as};
 use parking_lot::Mutex;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::ids::cid_from_bytes;
@@ -104,8 +104,14 @@ impl PathReader {
         let how = NameLookUp { is_offline: self.search.is_offline, ..NameLookUp::default() };
         let immutable = self.operations.without_name(&self.user, &given, how).await?;
         let (root, segments) = content_path(&immutable)?;
+        let may_name_fields = given.starts_with("/ipld/");
         *self.current.lock() = Some(Origin { root, paths: vec![given, immutable] });
-        Ok(resolve(self, root, &segments).await?)
+        match resolve(self, root, &segments).await {
+            Err(ReadError::NoSuchLink { .. }) if may_name_fields => {
+                Ok(resolve_as(Reading::Documents, self, root, &segments).await?)
+            }
+            resolved => Ok(resolved?),
+        }
     }
 
     pub fn is_offline(&self) -> bool {

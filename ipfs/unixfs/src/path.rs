@@ -57,7 +57,7 @@ fn value_at(value: Ipld, path: &[String]) -> Option<Ipld> {
     path.iter().try_fold(value, |value, segment| child(value, segment))
 }
 
-fn follow_value(mut value: Ipld, path: &[impl AsRef<[u8]>]) -> Result<Continuation, InvalidBlock> {
+pub(crate) fn follow_value(mut value: Ipld, path: &[impl AsRef<[u8]>]) -> Result<Continuation, InvalidBlock> {
     for (at, segment) in path.iter().enumerate() {
         match std::str::from_utf8(segment.as_ref()).ok().and_then(|segment| child(value, segment)) {
             None => return Ok(Continuation::Missing),

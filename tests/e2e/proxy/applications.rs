@@ -63,7 +63,8 @@ const REQUESTS: &[(&str, &str)] = &[
     ("the image of Kubo", "?dag/stat?arg=/ipfs/QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn"),
     (
         "paths",
-        "?version/ cat?arg=/ipfs/{folder}//x/../a resolve?arg=/ipld/{folder} refs?arg={folder}/ ls?arg=/ipfs/{folder}/.",
+        "?version/ cat?arg=/ipfs/{folder}//x/../a resolve?arg=/ipld/{folder} refs?arg={folder}/ ls?arg=/ipfs/{folder}/.
+         cat?arg=/ipld/{folder}/Links/0/Hash dag/get?arg=/ipld/{folder}/Links/0/Name dag/export?arg={absent}&offline=true",
     ),
 ];
 

@@ -78,6 +78,8 @@ impl Call<'_> {
     pub(super) async fn dag_export(&self) -> Result<Answer> {
         let blocks = self.blocks()?;
         let cid = end_of(&blocks, self.argument()?).await?;
+        // After the header of the file, an error could only break the connection.
+        read_block(&blocks, &cid).await?;
         let archive = write_export(blocks, cid);
         respond::data(archive.boxed(), "application/vnd.ipld.car", None).await
     }

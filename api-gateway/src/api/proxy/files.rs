@@ -2,7 +2,7 @@
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use ipfs_unixfs::content::{Archive, DEFAULT_GZIP_LEVEL, ReadError, load, read_file, write_archive};
+use ipfs_unixfs::content::{Archive, DEFAULT_GZIP_LEVEL, load, read_file, write_archive};
 use ipfs_unixfs::{EntityKind, FileNode};
 use pinfold_common::{Cid, Error, Result};
 
@@ -57,13 +57,9 @@ impl Call<'_> {
     }
 }
 
-/// Returns the CID to which a path leads.
+/// Returns the block in which a path ends.
 pub(super) async fn end_of(blocks: &PathReader, path: &str) -> Result<Cid> {
-    let resolved = blocks.follow(path).await?;
-    match resolved.remainder.first() {
-        None => Ok(resolved.cid),
-        Some(name) => Err(ReadError::NoSuchLink { cid: Box::new(resolved.cid), name: name.clone() }.into()),
-    }
+    Ok(blocks.follow(path).await?.cid)
 }
 
 async fn open_file(blocks: &PathReader, path: &str) -> Result<FileNode> {

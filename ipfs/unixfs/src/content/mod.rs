@@ -35,7 +35,7 @@ pub use entries::{Entry, EntryKind, describe};
 pub use error::ReadError;
 pub use file::{load, read_file};
 pub use inventory::inventory;
-pub use resolve::{MAX_SEGMENTS, Resolved, resolve};
+pub use resolve::{MAX_SEGMENTS, Reading, Resolved, resolve, resolve_as};
 pub use source::{BlockSource, read_block};
 pub use traversal::{Edge, Traversal, Visited};
 pub use visited::Duplicates;

@@ -4,7 +4,7 @@ use pinfold_base::Cid;
 
 use super::ReadError;
 use super::source::{BlockSource, read_block};
-use crate::path::{Continuation, follow};
+use crate::path::{Continuation, decode_value, follow, follow_value};
 
 /// Maximum number of segments of a path.
 pub const MAX_SEGMENTS: usize = 256;
@@ -24,6 +24,24 @@ pub struct Resolved {
 
 /// Follows `path` from `root`. Fails with [`ReadError::NoSuchLink`] if the path does not exist.
 pub async fn resolve<S: BlockSource, N: AsRef<[u8]>>(source: &S, root: Cid, path: &[N]) -> Result<Resolved, ReadError> {
+    resolve_as(Reading::Files, source, root, path).await
+}
+
+/// How a path is followed through dag-pb blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reading {
+    /// By the names of their entries.
+    Files,
+    /// By their fields, as in `Links/0/Hash`.
+    Documents,
+}
+
+pub async fn resolve_as<S: BlockSource, N: AsRef<[u8]>>(
+    reading: Reading,
+    source: &S,
+    root: Cid,
+    path: &[N],
+) -> Result<Resolved, ReadError> {
     if path.len() > MAX_SEGMENTS {
         return Err(ReadError::Unsupported(format!(
             "a path of {} segments, at most {MAX_SEGMENTS} allowed",
@@ -36,7 +54,11 @@ pub async fn resolve<S: BlockSource, N: AsRef<[u8]>>(source: &S, root: Cid, path
     let mut depth = 0;
     while let Some(name) = path.first() {
         let current = read_block(source, &resolved.cid).await?;
-        match follow(&current, path, depth)? {
+        let continuation = match reading {
+            Reading::Files => follow(&current, path, depth)?,
+            Reading::Documents => follow_value(decode_value(&current)?, path)?,
+        };
+        match continuation {
             Continuation::Link { cid, segments } => {
                 resolved.proof.push(resolved.cid);
                 resolved.cid = cid;
