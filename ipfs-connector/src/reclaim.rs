@@ -56,7 +56,7 @@ impl Reclaimer {
 
     async fn collect_if_due(&self, retention: Duration) -> Result<()> {
         self.replaced_at().await?;
-        let lack = self.node.lack_of_pins();
+        let lack = self.node.lack_of_pins().await?;
         if lack > 0 && self.node.unpinned_sums().uploads > 0 {
             self.check_safe(retention).await?;
             tracing::warn!(bytes = lack, "pins need space, so the oldest uploads without a pin are deleted");

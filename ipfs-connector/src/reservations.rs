@@ -145,7 +145,7 @@ impl Reservations {
             self.end(unpaid).await;
         }
         if let Some(keeper) = &keeper {
-            keeper.release_oldest(excess, Some(&user)).await?;
+            keeper.release_excess(excess, &user).await?;
         }
         Ok(allowed_bytes)
     }

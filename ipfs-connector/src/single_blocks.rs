@@ -34,11 +34,12 @@ pub async fn remove(collector: &Collector, cid: Cid, only_checks: bool) -> Resul
     let raw = Cid::new_v1(codec::RAW, *cid.hash());
     let is_stored = node.get_block_local(&cid).await?.is_some();
     let readings = [&offers::readings(&raw)[..], &[cid]].concat();
-    let pin = node.holders(&readings).await?.pins().into_iter().min();
+    let holders = node.holders(&readings).await?;
+    let pin = holders.pins().into_iter().min();
     let is_awaited = matches!(node.needed(&[cid]).await?[..], [(true, None)]);
     let mut reply = RemoveBlockReply {
         found: is_stored || node.is_cached(&cid),
-        is_needed: pin.is_some() || is_awaited,
+        is_needed: pin.is_some() || is_awaited || holders.has_held_parent(),
         pin: pin.map(|pin| pin.to_bytes()).unwrap_or_default(),
     };
     if only_checks || reply.is_needed {

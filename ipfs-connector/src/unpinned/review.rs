@@ -65,6 +65,7 @@ impl Review {
 
     async fn review(&self, node: &EmbeddedNode) -> Result<()> {
         Keeper { node, tracker: &self.tracker, leases: &self.leases }.release_pinned(None).await?;
+        node.measure_unpinned(None).await?;
         let unpinned = self.leases.select(|lease| lease.unpinned_bytes > Some(0));
         for lease in offers::pinned_leases(&self.tracker, node, unpinned, None).await? {
             self.leases.set_unpinned_bytes(lease.id, 0);
@@ -84,7 +85,7 @@ impl Review {
         };
         let time_left = node.retention().map(|time| time.saturating_add(DEFAULT_PROTECTION).saturating_sub(oldest));
         UnpinnedContent {
-            kept_bytes: node.unpinned_sums().bytes.min(node.usage().size_bytes),
+            kept_bytes: node.unpinned_sums().own_bytes(),
             expiring_bytes: leased_bytes + garbage.map_or(0, |garbage| garbage.bytes),
             seconds_left: time_left.map(|time| time.as_secs()),
         }

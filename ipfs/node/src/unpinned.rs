@@ -31,8 +31,14 @@ impl EmbeddedNode {
         Ok(self.0.store.release_unpinned_within(roots, user).await?)
     }
 
-    pub fn lack_of_pins(&self) -> u64 {
-        self.0.store.lack_of_pins()
+    pub async fn measure_unpinned(&self, user: Option<&str>) -> Result<u64> {
+        Ok(self.0.store.measure_unpinned(user).await?)
+    }
+
+    pub async fn lack_of_pins(&self) -> Result<u64> {
+        // What failed uploads have left goes first.
+        self.0.store.end_temp_pins().await?;
+        Ok(self.0.store.lack_of_pins())
     }
 
     /// Returns its size, and for how long its oldest part has been garbage.

@@ -87,6 +87,8 @@ async fn unpinned_content_yields_only_to_pins_and_to_a_requested_collection() {
     assert!(rpc.has(&old).await && rpc.has(&new).await);
 
     let pinned = rpc.add("", 4, 4 * MB).await.unwrap();
+    rpc.add("", 5, 3 * MB).await.unwrap();
+    rpc.add("", 4, 4 * MB).await.expect("pinned content needs no further space");
     assert!(!rpc.has(&old).await && rpc.has(&new).await);
     rpc.ok("repo/gc").await;
     assert!(!rpc.has(&new).await && rpc.has(&pinned).await);

@@ -46,7 +46,7 @@ pub enum User {
         /// Name of the user
         name: String,
     },
-    /// Change the role or the limits of a user, or suspend the user. Nothing that is stored is deleted
+    /// Change the role or the limits of a user, or suspend the user. No pin is removed
     Set(UserSet),
     /// List all users
     Ls,

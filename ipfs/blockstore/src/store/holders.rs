@@ -39,13 +39,23 @@ impl Holders {
         self.reached_from(|holder| is_pin(holder) || temp_pin.is_some_and(|temp_pin| temp_pin.id == holder))
     }
 
+    /// Whether something holds one of the blocks through another block.
+    pub fn has_held_parent(&self) -> bool {
+        self.nodes_below(|_| true).iter().any(|node| self.children.contains_key(node))
+    }
+
     pub(super) fn reached_from(&self, counts: impl Fn(i64) -> bool) -> Vec<bool> {
+        let reached = self.nodes_below(counts);
+        self.nodes.iter().map(|node| node.is_some_and(|node| reached.contains(&node))).collect()
+    }
+
+    fn nodes_below(&self, counts: impl Fn(i64) -> bool) -> HashSet<i64> {
         let mut pending: Vec<i64> = self.children.keys().copied().filter(|id| *id < 0 && counts(-id)).collect();
         let mut reached = HashSet::new();
         while let Some(parent) = pending.pop() {
             pending.extend(self.children.get(&parent).into_iter().flatten().filter(|child| reached.insert(**child)));
         }
-        self.nodes.iter().map(|node| node.is_some_and(|node| reached.contains(&node))).collect()
+        reached
     }
 }
 

@@ -111,13 +111,15 @@ impl Store {
         let space = self.shared.queue_space.clone().acquire_many_owned(bytes.min(QUEUED_BYTES) as u32);
         let reservation = space.await.map_err(|_| closed())?;
         let is_new = origin.is_new();
+        let mut claim = None;
         if is_new {
             self.make_cache_yield().await;
             if self.shared.is_out_of_space() {
                 self.tidy_uploads().await?;
             }
             let is_for_pin = !matches!(&origin, Origin::Upload(temp_pin) if temp_pin.is_unpinned());
-            self.shared.wait_for_space(is_for_pin).await;
+            claim = self.claim(&blocks, is_for_pin).await?;
+            self.shared.wait_for_space(claim.as_ref()).await;
         }
 
         let store = self.clone();
@@ -142,7 +144,7 @@ impl Store {
                 Err(error) => Err(error),
             };
             // When the caller hears of a failure, the temporary pin must not be in use any more.
-            drop((origin, reservation));
+            drop((origin, claim, reservation));
             let _ = answer.send(stored);
         });
         Ok(Enqueued(answered))

@@ -1,14 +1,19 @@
 //! How much the store holds, and how much more fits.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use ipfs_unixfs::Verified;
+use parking_lot::Mutex;
+use pinfold_base::Cid;
 use pinfold_base::disk::Disk;
 use sqlx::SqliteConnection;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::{Shared, Store, put};
+use super::{Presence, Shared, Store, put};
+use crate::Result;
 
 /// Without a configured limit, the store may use this percentage of the space that other files leave on its disk.
 const DISK_SHARE_PERCENT: u64 = 90;
@@ -17,6 +22,8 @@ const HEADROOM_PERCENT: u64 = 5;
 /// Maximum time for which new blocks wait until a collection has freed space for them.
 const RECLAIM_DEADLINE: Duration = Duration::from_secs(20);
 const RECLAIM_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// An upload without a pin that has sent blocks within this time may be about to fail, and to give back its space.
+const UNPINNED_ACTIVITY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
@@ -45,6 +52,29 @@ pub(super) struct Reclaiming {
     wanted_bytes: AtomicU64,
     /// Whether blocks of a pin have been waiting since [`Store::lack_of_pins`] was last called.
     has_waiting_pin: AtomicBool,
+    /// The sum of all claims, and of those that still wait. The others may count as used space already.
+    claimed_bytes: Arc<AtomicU64>,
+    waiting_bytes: Arc<AtomicU64>,
+    unpinned_at: Mutex<Option<Instant>>,
+}
+
+/// The space that queued blocks of a pin may take from the uploads without a pin.
+pub(super) struct Claim {
+    sum: Arc<AtomicU64>,
+    bytes: u64,
+}
+
+impl Claim {
+    fn new(sum: &Arc<AtomicU64>, bytes: u64) -> Claim {
+        sum.fetch_add(bytes, Ordering::Relaxed);
+        Claim { sum: sum.clone(), bytes }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.sum.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +127,24 @@ impl Store {
             return 0;
         }
         let usage = self.usage();
-        self.shared.queued_bytes().saturating_sub(usage.free_bytes().saturating_add(usage.garbage_bytes))
+        let waiting_bytes = self.shared.reclaiming.waiting_bytes.load(Ordering::Relaxed);
+        waiting_bytes.saturating_sub(usage.free_bytes().saturating_add(usage.garbage_bytes))
+    }
+
+    /// `None` if the blocks displace nothing. Those that the store has already need no space.
+    pub(super) async fn claim(&self, blocks: &[Verified], is_for_pin: bool) -> Result<Option<Claim>> {
+        let reclaiming = &self.shared.reclaiming;
+        if !is_for_pin {
+            *reclaiming.unpinned_at.lock() = Some(Instant::now());
+            return Ok(None);
+        }
+        if !self.shared.has_unpinned() || self.usage().free_bytes() > 2 * put::QUEUED_BYTES as u64 {
+            return Ok(None);
+        }
+        let cids: Vec<Cid> = blocks.iter().map(|block| *block.cid()).collect();
+        let absent = blocks.iter().zip(self.presence(&cids).await?).filter(|(_, found)| *found == Presence::Absent);
+        let bytes = absent.map(|(block, _)| block.data().len() as u64).sum();
+        Ok((bytes > 0).then(|| Claim::new(&reclaiming.claimed_bytes, bytes)))
     }
 }
 
@@ -120,7 +167,7 @@ impl Shared {
         });
 
         let garbage_bytes = if adoption.is_some() { 0 } else { totals.garbage_bytes };
-        let dispensable = (garbage_bytes + self.unpinned.lock().bytes).min(bytes);
+        let dispensable = (garbage_bytes + self.unpinned.lock().own_bytes()).min(bytes);
         let reclaimable_bytes = if self.reclaiming.is_enabled.load(Ordering::Relaxed) { dispensable } else { 0 };
         Usage { blocks, bytes, max_bytes, garbage_bytes, reclaimable_bytes, disk }
     }
@@ -149,15 +196,22 @@ impl Shared {
     }
 
     /// Waits until the queued blocks fit, as long as a collection can free space for them.
-    pub(super) async fn wait_for_space(&self, is_for_pin: bool) {
-        let deadline = Instant::now() + RECLAIM_DEADLINE;
+    pub(super) async fn wait_for_space(&self, claim: Option<&Claim>) {
+        let began = Instant::now();
+        let _waiting = claim.map(|claim| Claim::new(&self.reclaiming.waiting_bytes, claim.bytes));
         loop {
             let queued = self.queued_bytes();
+            let claimed = claim.map_or(0, |claim| claim.sum.load(Ordering::Relaxed));
             let usage = self.usage();
-            let can_reclaim = usage.reclaimable_bytes > 0 && (is_for_pin || usage.garbage_bytes > 0);
-            let has_to_wait = can_reclaim && usage.free_bytes() < queued && Instant::now() < deadline;
+            let is_enabled = self.reclaiming.is_enabled.load(Ordering::Relaxed);
+            let displaces = usage.free_bytes() < claimed && self.has_unpinned();
+            let can_reclaim = is_enabled && (usage.garbage_bytes > 0 || displaces);
+            let has_to_wait = can_reclaim && usage.free_bytes() < queued && began.elapsed() < RECLAIM_DEADLINE;
             self.reclaiming.wanted_bytes.store(if has_to_wait { queued } else { 0 }, Ordering::Relaxed);
-            self.reclaiming.has_waiting_pin.fetch_or(has_to_wait && is_for_pin, Ordering::Relaxed);
+
+            let may_get_space = began.elapsed() < RECLAIM_DEADLINE / 4
+                && self.reclaiming.unpinned_at.lock().is_some_and(|at| at.elapsed() < UNPINNED_ACTIVITY);
+            self.reclaiming.has_waiting_pin.fetch_or(displaces && !may_get_space, Ordering::Relaxed);
             if can_reclaim && self.shortage(&usage) > 0 {
                 self.reclaiming.is_needed.notify_one();
             }

@@ -44,11 +44,17 @@ pub struct KeptUpload {
 pub struct UnpinnedSums {
     pub uploads: u64,
     pub bytes: u64,
+    /// The part of `bytes` that was repeated or pinned at the last [`Store::measure_unpinned`].
+    pub shared_bytes: u64,
     /// By user.
     pub charged: BTreeMap<String, u64>,
 }
 
 impl UnpinnedSums {
+    pub fn own_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.shared_bytes)
+    }
+
     fn add(&mut self, upload: &Unpinned, count: u64) {
         self.uploads += count;
         self.bytes += upload.bytes;
@@ -71,10 +77,6 @@ impl Store {
         self.shared.unpinned.lock().clone()
     }
 
-    fn has_unpinned(&self) -> bool {
-        self.shared.unpinned.lock().uploads > 0
-    }
-
     /// Keeps what a temporary pin holds, and returns when that is on disk. This replaces an upload of the same user with the
     /// same single root.
     pub async fn keep_unpinned(&self, temp_pin: Arc<TempPin>, upload: Unpinned) -> Result<()> {
@@ -84,7 +86,7 @@ impl Store {
 
     /// Returns some of the uploads whose IDs are above `after`, the oldest first.
     pub async fn unpinned_after(&self, after: i64, user: Option<&str>) -> Result<Vec<KeptUpload>> {
-        if !self.has_unpinned() {
+        if !self.shared.has_unpinned() {
             return Ok(Vec::new());
         }
         let query = "SELECT u.id, user, is_charged, bytes, child, hash
@@ -128,7 +130,7 @@ impl Store {
 
     /// Releases the uploads that lie wholly within these DAGs. `None` stands for all users.
     pub async fn release_unpinned_within(&self, roots: &[Cid], user: Option<&str>) -> Result<()> {
-        if !self.has_unpinned() {
+        if !self.shared.has_unpinned() {
             return Ok(());
         }
         let query = concat!(
@@ -148,6 +150,31 @@ impl Store {
         self.release_unpinned(&ids).await
     }
 
+    /// Returns the size of the blocks that only uploads without a pin hold. This reads all their links. `None` stands for all
+    /// users.
+    pub async fn measure_unpinned(&self, user: Option<&str>) -> Result<u64> {
+        let query = "WITH RECURSIVE dag (node) AS (
+                SELECT child FROM unpinned u CROSS JOIN links ON parent = -u.id WHERE user = ifnull(?1, user)
+                UNION SELECT child FROM dag CROSS JOIN links ON parent = node),
+            shared (node) AS (
+                SELECT node FROM dag CROSS JOIN links l INDEXED BY parents ON l.child = node LEFT JOIN nodes p ON p.id = l.parent
+                WHERE -l.parent BETWEEN 1 AND ?2 OR p.needed AND l.parent NOT IN dag
+                UNION SELECT child FROM shared CROSS JOIN links ON parent = node)
+            SELECT ifnull(sum(size), 0)
+            FROM (SELECT node / 8 AS block, count(*) AS own FROM dag WHERE node NOT IN shared GROUP BY 1)
+            CROSS JOIN blocks b ON b.id = block WHERE holds <= own";
+        let counted = self.shared.unpinned.lock().bytes;
+        let mut bytes = 0;
+        if self.shared.has_unpinned() {
+            let query = sqlx::query_scalar(query).bind(user).bind(FIRST_ID).fetch_one(&self.shared.database.readers);
+            bytes = self.shared.run("measure uploads", query).await?;
+        }
+        if user.is_none() {
+            self.shared.unpinned.lock().shared_bytes = counted.saturating_sub(bytes);
+        }
+        Ok(bytes)
+    }
+
     /// Returns the size of the garbage that no pin has left behind, and the running time at which its oldest part was
     /// released. This reads the rows of all garbage.
     pub async fn never_pinned_garbage(&self) -> Result<(u64, i64)> {
@@ -158,6 +185,10 @@ impl Store {
 }
 
 impl Shared {
+    pub(super) fn has_unpinned(&self) -> bool {
+        self.unpinned.lock().uploads > 0
+    }
+
     pub(super) async fn load_unpinned(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
         if !has_table(connection).await? {
             return Ok(());
@@ -171,8 +202,7 @@ impl Shared {
 
     async fn keep(&self, temp_pin: &TempPin, mut upload: Unpinned) -> sqlx::Result<()> {
         let mut writing = self.begin().await?;
-        let is_first = self.unpinned.lock().uploads == 0;
-        if is_first && !has_table(&mut writing).await? {
+        if !self.has_unpinned() && !has_table(&mut writing).await? {
             sqlx::query(TABLE).execute(&mut *writing).await?;
             let start = sqlx::query("INSERT INTO sqlite_sequence VALUES ('unpinned', ?)").bind(FIRST_ID);
             start.execute(&mut *writing).await?;

@@ -16,7 +16,7 @@ async fn an_upload_without_a_pin_counts_once_and_outlasts_a_crash() {
     for _ in 0..2 {
         keep(&store, "bob", &[leaf(1, 1000)]).await;
     }
-    let sums = UnpinnedSums { uploads: 1, bytes: 1000, charged: [("bob".to_owned(), 1000)].into() };
+    let sums = UnpinnedSums { uploads: 1, bytes: 1000, shared_bytes: 0, charged: [("bob".to_owned(), 1000)].into() };
     assert_eq!(store.unpinned_sums(), sums);
 
     let image = crash_image(&store).await;
@@ -45,4 +45,20 @@ async fn a_purge_releases_only_the_own_uploads_that_lie_wholly_within_its_dag() 
     store.release_unpinned_within(&[*root.cid()], Some("bob")).await.unwrap();
     assert_eq!(collect(&store, Cutoff::Age(0)).await, 2);
     assert_eq!(count_intact(&store, &leaves[1..]).await, 3);
+}
+
+#[tokio::test]
+async fn repeated_and_pinned_blocks_free_no_space() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let leaves = [leaf(1, 1000), leaf(2, 50_000)];
+    let roots = [parent(1, &leaves), parent(2, &leaves)];
+    for root in &roots {
+        keep(&store, "bob", &[&leaves[..], std::slice::from_ref(root)].concat()).await;
+    }
+    pin(&store, &leaves[1..]).await;
+
+    let expected = 1000 + 2 * roots[0].data().len() as u64;
+    assert_eq!(store.measure_unpinned(None).await.unwrap(), expected);
+    assert_eq!(store.unpinned_sums().own_bytes(), expected);
 }
