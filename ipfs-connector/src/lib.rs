@@ -11,7 +11,7 @@
 //! - `upload.rs` receives uploads, checks that they are complete, and protects them with a lease. `offers.rs` says
 //!   which blocks need not be sent, and `reservations.rs` gives up what no reservation pays for.
 //! - `leases/` and `collection.rs` tell garbage collection what to keep. `reclaim.rs` decides when the embedded node
-//!   collects by itself, and `purges/` deletes purged pins.
+//!   collects by itself, and `purges/` deletes purged pins. `unpinned/` decides when kept uploads without a pin go.
 //! - `data_folder.rs` tells a disk that is not mounted from a new one.
 //! - `node/`: the trait `IpfsNode`, the adapter of the embedded node, and the other peers as a source of blocks.
 //!   `kubo/` is the adapter of Kubo, and `health.rs` knows whether the node is up.
