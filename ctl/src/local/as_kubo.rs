@@ -1,8 +1,10 @@
 //! The settings with which a peer stands in for Kubo.
 
+use std::path::Path;
+
 use pinfold_common::config::{File, Overrides};
 use pinfold_common::program::optional_port::IPFS_PROXY;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::ports::Ports;
 
@@ -12,10 +14,13 @@ const CACHE_BYTES: u64 = 10_000_000_000;
 const MAX_FETCHED_BYTES: u64 = 1_000_000_000_000;
 pub const NEEDS_EMBEDDED: &str = "--as-kubo needs the embedded node; leave out --ipfs";
 
+fn addresses(ports: &Ports) -> Value {
+    json!([ports.ipfs_proxy, ports.kubo_rpc].map(|port| format!("/ip4/127.0.0.1/tcp/{port}")))
+}
+
 pub fn settings(ports: &Ports) -> Overrides {
-    let addresses = [ports.ipfs_proxy, ports.kubo_rpc].map(|port| format!("/ip4/127.0.0.1/tcp/{port}"));
     vec![
-        (IPFS_PROXY, json!(addresses)),
+        (IPFS_PROXY, addresses(ports)),
         ("api.ipfsproxy.content", json!("any")),
         ("api.ipfsproxy.wait_for_pins", json!(true)),
         ("api.ipfsproxy.keep_unpinned", json!(true)),
@@ -23,6 +28,18 @@ pub fn settings(ports: &Ports) -> Overrides {
         ("ipfs.gateway.max_fetched_bytes", json!(MAX_FETCHED_BYTES)),
         ("ipfs.embedded.cache_bytes", json!(CACHE_BYTES)),
     ]
+}
+
+/// The warning for a new peer in this folder that has to do without Kubo's port.
+pub fn port_in_use(ports: &Ports, folder: &Path) -> String {
+    format!(
+        "warning: port {} is in use, so Kubo's API is only on port {}. When it is free, run \
+         `ctl --config {} config set {IPFS_PROXY} '{}'`, and restart",
+        ports.kubo_rpc,
+        ports.ipfs_proxy,
+        folder.display(),
+        addresses(ports)
+    )
 }
 
 pub fn is_on(file: &File) -> bool {

@@ -114,7 +114,7 @@ impl Cluster {
         let secret = secret(&folder.join("peer0"))?;
         let plan = check_ports(&options, &folders)?;
         for (index, peer_folder) in (0..options.peers).zip(&folders) {
-            prepare(&options, &plan, index, peer_folder, &secret)?;
+            prepare(&options, &plan, index, peer_folder, &secret, &on_message)?;
         }
         let kubos = start_kubos(&options, &folders, &on_message).await?;
         let mut peers: Vec<Peer> = Vec::new();
@@ -196,9 +196,6 @@ fn check_ports(options: &Options, folders: &[PathBuf]) -> Result<PortPlan> {
     for ((index, existing), folder) in (0..options.peers).zip(offsets).zip(folders) {
         let ports = Ports::of(index, existing.unwrap_or(offset))?;
         ports.check_free_except(index, &unnamed_ports(&ports, folder)?)?;
-        if options.as_kubo && existing.is_none() {
-            check_port(index, ports.kubo_rpc)?;
-        }
     }
     Ok(PortPlan::Offset(offset))
 }
@@ -227,7 +224,14 @@ fn existing_offset(index: u16, folder: &Path) -> Result<Option<u16>> {
 }
 
 /// Creates the peer's folder if it does not exist.
-fn prepare(options: &Options, plan: &PortPlan, index: u16, folder: &Path, secret: &ClusterSecret) -> Result<()> {
+fn prepare(
+    options: &Options,
+    plan: &PortPlan,
+    index: u16,
+    folder: &Path,
+    secret: &ClusterSecret,
+    on_message: &MessageHandler,
+) -> Result<()> {
     if folder.join(FILE_NAME).is_file() {
         return Ok(());
     }
@@ -277,7 +281,12 @@ fn prepare(options: &Options, plan: &PortPlan, index: u16, folder: &Path, secret
         }
     }
     if options.as_kubo {
-        keys.extend(as_kubo::settings(&ports));
+        let mut settings = as_kubo::settings(&ports);
+        if check_port(index, ports.kubo_rpc).is_err() {
+            settings.retain(|(key, _)| *key != IPFS_PROXY);
+            on_message(&format!("peer {index}"), &as_kubo::port_in_use(&ports, folder));
+        }
+        keys.extend(settings);
     }
     keys.extend(options.settings.iter().cloned());
     if !folder.join(IDENTITY_FILE).is_file() {
