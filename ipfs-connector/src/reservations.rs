@@ -130,10 +130,6 @@ impl Reservations {
         let ReserveReply { allowed_bytes, .. } =
             call("check the quota", deadline, space.reserve_blocks(request)).await?;
 
-        let keeper = Keeper::new(&self.tracker, &self.leases).filter(|_| self.used(&user) > allowed_bytes);
-        if let Some(keeper) = &keeper {
-            keeper.release_pinned(Some(&user)).await?;
-        }
         let mut excess = self.used(&user).saturating_sub(allowed_bytes);
         if excess > 0 {
             let mut unpaid = self.leases_of(&user);
@@ -144,8 +140,13 @@ impl Reservations {
             });
             self.end(unpaid).await;
         }
-        if let Some(keeper) = &keeper {
-            keeper.release_excess(excess, &user).await?;
+        // A smaller excess may consist of blocks that the user has pinned on other peers, and must not cost other content.
+        if allowed_bytes == 0
+            && excess > 0
+            && let Some(keeper) = Keeper::new(&self.tracker, &self.leases)
+        {
+            tracing::info!(user, "the uploads without a pin become garbage, because no reservation covers them");
+            keeper.release_oldest(excess, Some(&user)).await?;
         }
         Ok(allowed_bytes)
     }

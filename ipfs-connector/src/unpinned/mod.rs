@@ -51,24 +51,6 @@ impl<'a> Keeper<'a> {
         Ok(())
     }
 
-    /// Releases what exceeds a quota. Blocks that are charged several times, or with a pin too, are no reason for that.
-    pub async fn release_excess(&self, excess: u64, user: &str) -> Result<()> {
-        let charged = self.node.unpinned_sums().charged.get(user).copied().unwrap_or(0);
-        if excess == 0 || charged == 0 {
-            return Ok(());
-        }
-        let repeated = charged.saturating_sub(self.node.measure_unpinned(Some(user)).await?);
-        let bytes = if excess >= charged { excess } else { excess.saturating_sub(repeated) };
-        if bytes > 0 {
-            tracing::warn!(
-                user,
-                bytes,
-                "the oldest uploads without a pin become garbage, because no quota covers them"
-            );
-        }
-        self.release_oldest(bytes, Some(user)).await
-    }
-
     /// Protects the content of pins that other peers have yet to fetch from this one.
     async fn lease_awaited(&self, uploads: &[KeptUpload]) -> Result<()> {
         let pins = self.pins_of(uploads).await?.into_iter();

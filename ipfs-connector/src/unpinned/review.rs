@@ -65,7 +65,7 @@ impl Review {
 
     async fn review(&self, node: &EmbeddedNode) -> Result<()> {
         Keeper { node, tracker: &self.tracker, leases: &self.leases }.release_pinned(None).await?;
-        node.measure_unpinned(None).await?;
+        node.measure_unpinned().await?;
         let unpinned = self.leases.select(|lease| lease.unpinned_bytes > Some(0));
         for lease in offers::pinned_leases(&self.tracker, node, unpinned, None).await? {
             self.leases.set_unpinned_bytes(lease.id, 0);

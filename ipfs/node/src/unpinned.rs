@@ -31,8 +31,8 @@ impl EmbeddedNode {
         Ok(self.0.store.release_unpinned_within(roots, user).await?)
     }
 
-    pub async fn measure_unpinned(&self, user: Option<&str>) -> Result<u64> {
-        Ok(self.0.store.measure_unpinned(user).await?)
+    pub async fn measure_unpinned(&self) -> Result<u64> {
+        Ok(self.0.store.measure_unpinned().await?)
     }
 
     pub async fn lack_of_pins(&self) -> Result<u64> {

@@ -130,9 +130,14 @@ impl Store {
 
     /// Releases the uploads that lie wholly within these DAGs. `None` stands for all users.
     pub async fn release_unpinned_within(&self, roots: &[Cid], user: Option<&str>) -> Result<()> {
-        if !self.shared.has_unpinned() {
+        if roots.is_empty() || !self.shared.has_unpinned() {
             return Ok(());
         }
+        // Uploads with a quota hold their blocks as raw data, so the links may be unknown.
+        let reading = self.temp_pin();
+        self.hold(&reading, roots).await?;
+        self.learn_links().await?;
+
         let query = concat!(
             "WITH RECURSIVE dag (node) AS (
                 SELECT b.id * 8 + (j.value ->> 1) FROM json_each(?1) j CROSS JOIN blocks b ON b.id = ",
@@ -147,18 +152,20 @@ impl Store {
         let nodes: Vec<_> = nodes.map(|node| json!([node.key.for_lookup(), node.codec])).collect();
         let query = sqlx::query_scalar(query).bind(json!(nodes).to_string()).bind(user);
         let ids: Vec<i64> = self.shared.run("find uploads", query.fetch_all(&self.shared.database.readers)).await?;
-        self.release_unpinned(&ids).await
+        drop(reading);
+        self.end_temp_pins().await?;
+        self.release_unpinned(&ids).await?;
+        self.settle().await
     }
 
-    /// Returns the size of the blocks that only uploads without a pin hold. This reads all their links. `None` stands for all
-    /// users.
-    pub async fn measure_unpinned(&self, user: Option<&str>) -> Result<u64> {
+    /// Returns the size of the blocks that only uploads without a pin hold. This reads all their links.
+    pub async fn measure_unpinned(&self) -> Result<u64> {
         let query = "WITH RECURSIVE dag (node) AS (
-                SELECT child FROM unpinned u CROSS JOIN links ON parent = -u.id WHERE user = ifnull(?1, user)
+                SELECT child FROM unpinned u CROSS JOIN links ON parent = -u.id
                 UNION SELECT child FROM dag CROSS JOIN links ON parent = node),
             shared (node) AS (
                 SELECT node FROM dag CROSS JOIN links l INDEXED BY parents ON l.child = node LEFT JOIN nodes p ON p.id = l.parent
-                WHERE -l.parent BETWEEN 1 AND ?2 OR p.needed AND l.parent NOT IN dag
+                WHERE -l.parent BETWEEN 1 AND ? OR p.needed AND l.parent NOT IN dag
                 UNION SELECT child FROM shared CROSS JOIN links ON parent = node)
             SELECT ifnull(sum(size), 0)
             FROM (SELECT node / 8 AS block, count(*) AS own FROM dag WHERE node NOT IN shared GROUP BY 1)
@@ -166,12 +173,10 @@ impl Store {
         let counted = self.shared.unpinned.lock().bytes;
         let mut bytes = 0;
         if self.shared.has_unpinned() {
-            let query = sqlx::query_scalar(query).bind(user).bind(FIRST_ID).fetch_one(&self.shared.database.readers);
+            let query = sqlx::query_scalar(query).bind(FIRST_ID).fetch_one(&self.shared.database.readers);
             bytes = self.shared.run("measure uploads", query).await?;
         }
-        if user.is_none() {
-            self.shared.unpinned.lock().shared_bytes = counted.saturating_sub(bytes);
-        }
+        self.shared.unpinned.lock().shared_bytes = counted.saturating_sub(bytes);
         Ok(bytes)
     }
 

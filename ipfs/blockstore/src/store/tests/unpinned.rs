@@ -59,6 +59,6 @@ async fn repeated_and_pinned_blocks_free_no_space() {
     pin(&store, &leaves[1..]).await;
 
     let expected = 1000 + 2 * roots[0].data().len() as u64;
-    assert_eq!(store.measure_unpinned(None).await.unwrap(), expected);
+    assert_eq!(store.measure_unpinned().await.unwrap(), expected);
     assert_eq!(store.unpinned_sums().own_bytes(), expected);
 }
