@@ -84,8 +84,7 @@ impl Operations {
     }
 
     async fn is_free_label(&self, label: &str) -> Result<bool> {
-        let is_reserved = names::is_preview_label(label) || label.starts_with(&format!("{DEFAULT_KEY}-"));
-        let is_label = names::check_name(label).is_ok() && !is_reserved;
+        let is_label = names::check_name(label).is_ok() && !names::is_preview_label(label);
         Ok(is_label && self.all_names().await?.iter().all(|name| name.name != label))
     }
 
