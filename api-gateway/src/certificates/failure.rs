@@ -27,6 +27,8 @@ pub enum Kind {
     Refused,
     /// The certificate authority does not know the account of this peer.
     UnknownAccount,
+    /// The certificate authority has rejected a nonce, which only asks for another attempt (RFC 8555, section 6.5).
+    StaleNonce,
 }
 
 impl Failure {
@@ -62,6 +64,13 @@ impl Failure {
                 return Failure::new(
                     Kind::UnknownAccount,
                     "The certificate authority no longer knows the account of this peer.",
+                    AGAIN,
+                );
+            }
+            "badNonce" => {
+                return Failure::new(
+                    Kind::StaleNonce,
+                    "The certificate authority keeps rejecting its own nonces.",
                     AGAIN,
                 );
             }
@@ -164,6 +173,7 @@ mod tests {
         assert!(explain("dns").action.contains("AAAA record for a.example"));
         assert!(explain("invalidContact").action.contains("tls.acme_email"));
         assert_eq!(explain("accountDoesNotExist").kind, Kind::UnknownAccount);
+        assert_eq!(explain("badNonce").kind, Kind::StaleNonce);
         assert!(explain("somethingNew").what.contains("Connection refused"));
     }
 

@@ -22,19 +22,29 @@ const CHECK_DEADLINE: Duration = Duration::from_secs(120);
 const CHECK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time for the certificate authority to process an order.
 const PROCESSING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(120));
+/// Maximum number of orders in one attempt. The library gives an order up after three rejected nonces in a row.
+const MAX_ORDERS: usize = 4;
 
 /// Obtains a certificate. Returns the private key and the certificate chain in PEM format.
 pub async fn obtain(config: &AcmeConfig, cluster: &Cluster) -> Result<String, Failure> {
-    match order(config, cluster).await {
-        // If the certificate authority has been reinstalled, it does not know the old account. The second attempt
-        // creates a new account.
-        Err(failure)
-            if failure.kind == Kind::UnknownAccount && std::fs::remove_file(config.files.account()).is_ok() =>
-        {
-            order(config, cluster).await
+    with_repeats(&config.files.account(), || order(config, cluster)).await
+}
+
+/// Repeats an order at once if its failure says nothing about the domains.
+async fn with_repeats<F>(account_file: &Path, mut order: impl FnMut() -> F) -> Result<String, Failure>
+where
+    F: Future<Output = Result<String, Failure>>,
+{
+    for _ in 1..MAX_ORDERS {
+        match order().await {
+            Err(failure) if failure.kind == Kind::StaleNonce => {}
+            // If the certificate authority has been reinstalled, it does not know the old account. The next order
+            // creates a new account.
+            Err(failure) if failure.kind == Kind::UnknownAccount && std::fs::remove_file(account_file).is_ok() => {}
+            result => return result,
         }
-        result => result,
     }
+    order().await
 }
 
 async fn order(config: &AcmeConfig, cluster: &Cluster) -> Result<String, Failure> {
@@ -138,5 +148,26 @@ async fn wait_for_check(order: &mut Order, index: usize, config: &AcmeConfig) ->
 async fn skip(all: &mut Authorizations<'_>, count: usize) {
     for _ in 0..count {
         all.next().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_order_is_repeated_after_rejected_nonces_but_not_after_a_refusal() {
+        for (kind, failures, expected) in
+            [("badNonce", 2, (true, 3)), ("badNonce", 99, (false, MAX_ORDERS)), ("rateLimited", 1, (false, 1))]
+        {
+            let problem = serde_json::json!({"type": format!("urn:ietf:params:acme:error:{kind}")});
+            let failure = Failure::of_problem(&serde_json::from_value(problem).unwrap(), None);
+            let mut orders = 0;
+            let result = with_repeats(Path::new(""), || {
+                orders += 1;
+                std::future::ready(if orders <= failures { Err(failure.clone()) } else { Ok(String::new()) })
+            });
+            assert_eq!((result.await.is_ok(), orders), expected, "{kind}");
+        }
     }
 }

@@ -42,7 +42,7 @@ pub fn renewal(certificate: &StoredCertificate) -> i64 {
 pub const fn minimum_pause(kind: Kind) -> i64 {
     match kind {
         Kind::Refused => PAUSE_AFTER_REFUSAL,
-        Kind::Unreachable | Kind::UnknownAccount => 0,
+        Kind::Unreachable | Kind::UnknownAccount | Kind::StaleNonce => 0,
     }
 }
 
