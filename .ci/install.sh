@@ -15,7 +15,7 @@ missing_packages() {
 mapfile -t missing < <(
   missing_packages cc=build-essential make=build-essential strace=strace nft=nftables ip=iproute2 mkfs.ext4=e2fsprogs \
     xfs_io=xfsprogs mount=mount chromium=chromium systemd-analyze=systemd promtool=prometheus \
-    ansible-playbook=ansible-core faketime=faketime jq=jq curl=curl shellcheck=shellcheck pebble=pebble \
+    ansible-playbook=ansible-core faketime=faketime jq=jq curl=curl shellcheck=shellcheck \
     miniupnpd=miniupnpd-nftables
   python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv
 )
@@ -78,6 +78,8 @@ install_go() {
   done
 }
 install_go github.com/ipfs-cluster/ipfs-cluster@v1.1.6 ipfs-cluster-service ipfs-cluster-ctl
+# Debian's version gives no hints for renewals.
+install_go github.com/letsencrypt/pebble/v2@v2.10.3 pebble
 conformance=github.com/ipfs/gateway-conformance@v0.13.2
 if [ -n "${GITHUB_ACTIONS:-}" ] || go mod download "$conformance"; then
   install_go "$conformance" gateway-conformance

@@ -95,7 +95,7 @@ impl Failure {
             ),
             "rateLimited" => (
                 "The rate limit of the certificate authority is exhausted".to_owned(),
-                "No action is needed. The peer retries automatically.".to_owned(),
+                "The peer retries, but a weekly limit can last for days. For many subdomains, use a wildcard certificate.".to_owned(),
             ),
             "rejectedIdentifier" | "unsupportedIdentifier" => (
                 "The certificate authority refuses a domain".to_owned(),

@@ -3,6 +3,7 @@
 
 mod answering;
 mod failure;
+mod hints;
 mod http_client;
 mod order;
 mod schedule;
@@ -21,10 +22,11 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use failure::Failure;
+use hints::Hints;
 
 use crate::acme_config::AcmeConfig;
 use crate::cluster::Cluster;
@@ -87,18 +89,20 @@ fn remove_unused_certificates(config: &AcmeConfig, used_domains: &[&String]) {
 async fn keep_valid(config: AcmeConfig, cluster: Arc<Cluster>, turn: Arc<Mutex<()>>, shutdown: Shutdown) {
     let domains = config.domains.join(", ");
     let mut failures = 0;
+    let mut hints = Hints::at_start();
     // A restart resets the pause between attempts, except for the minimum that the certificate authority requires.
     let mut problem = config.files.problem().filter(|problem| problem.domains == config.domains);
     loop {
         let stored = config.files.stored().filter(|stored| covers(stored, &config.domains));
         let now = Timestamp::now().seconds;
-        let due = schedule::next_attempt(stored.as_ref(), problem.as_ref(), failures, now);
+        let renewal = stored.as_ref().map(|stored| schedule::renewal(stored, hints.renewal));
+        let due = schedule::next_attempt(renewal, problem.as_ref(), failures, now);
         if due > now {
             let valid_until = stored.as_ref().map(|stored| Timestamp::from_seconds(stored.valid_until).to_string());
             tracing::info!(domains, valid_until, "the next certificate is due at {}", Timestamp::from_seconds(due));
         }
         let attempted = async {
-            wait_until_due(stored.as_ref(), problem.as_ref(), failures).await;
+            wait_until_due(&config, &mut hints, stored.as_ref(), problem.as_ref(), failures).await;
             let _turn = turn.lock().await;
             attempt(&config, &cluster).await
         };
@@ -106,6 +110,7 @@ async fn keep_valid(config: AcmeConfig, cluster: Arc<Cluster>, turn: Arc<Mutex<(
             None => return,
             Some(Ok(())) => {
                 (failures, problem) = (0, None);
+                hints = Hints::after_renewal();
                 tracing::info!(domains, "obtained a certificate");
             }
             Some(Err(failure)) => {
@@ -118,15 +123,24 @@ async fn keep_valid(config: AcmeConfig, cluster: Arc<Cluster>, turn: Arc<Mutex<(
 }
 
 /// Waits until the next attempt is due.
-async fn wait_until_due(certificate: Option<&StoredCertificate>, problem: Option<&AcmeProblem>, failures: u32) {
+async fn wait_until_due(
+    config: &AcmeConfig,
+    hints: &mut Hints,
+    certificate: Option<&StoredCertificate>,
+    problem: Option<&AcmeProblem>,
+    failures: u32,
+) {
     loop {
+        hints.refresh(config).await;
         let now = Timestamp::now().seconds;
-        let due = schedule::next_attempt(certificate, problem, failures, now);
+        let renewal = certificate.map(|certificate| schedule::renewal(certificate, hints.renewal));
+        let due = schedule::next_attempt(renewal, problem, failures, now);
         let left = u64::try_from(due.saturating_sub(now)).unwrap_or_default();
         if left == 0 {
             return;
         }
-        sleep(Duration::from_secs(left).min(CHECK_INTERVAL)).await;
+        let next_check = Instant::now() + Duration::from_secs(left).min(CHECK_INTERVAL);
+        sleep_until(next_check.min(hints.next_question)).await;
     }
 }
 
@@ -161,7 +175,7 @@ fn check(pem: &str, domains: &[String]) -> Result<(), Failure> {
     let parsed = certificate.and_then(|certificate| StoredCertificate::parse(&certificate));
     match parsed.filter(|parsed| covers(parsed, domains)) {
         None => Err(Failure::unusable()),
-        Some(parsed) if schedule::renewal(&parsed) <= Timestamp::now().seconds => {
+        Some(parsed) if schedule::renewal(&parsed, None) <= Timestamp::now().seconds => {
             Err(Failure::wrong_clock(Timestamp::from_seconds(parsed.valid_until)))
         }
         Some(_) => Ok(()),

@@ -5,10 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use instant_acme::{
-    Account, AccountCredentials, AuthorizationStatus, Authorizations, ChallengeType, Identifier, NewAccount, NewOrder,
-    Order, OrderStatus, RetryPolicy,
+    Account, AccountBuilder, AccountCredentials, AuthorizationStatus, Authorizations, CertificateIdentifier,
+    ChallengeType, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use pinfold_common::files::{PRIVATE, write_atomically};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 use tokio::time::{Instant, sleep};
 
 use super::answering::Answering;
@@ -50,8 +52,7 @@ where
 async fn order(config: &AcmeConfig, cluster: &Cluster) -> Result<String, Failure> {
     let failed = |error: instant_acme::Error| Failure::of(&error, &config.directory);
     let account = account(config).await?;
-    let names: Vec<Identifier> = config.domains.iter().cloned().map(Identifier::Dns).collect();
-    let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(failed)?;
+    let mut order = new_order(&account, config).await.map_err(failed)?;
     for index in 0..order.state().authorizations.len() {
         prove_control(&mut order, index, config, cluster).await?;
     }
@@ -63,16 +64,44 @@ async fn order(config: &AcmeConfig, cluster: &Cluster) -> Result<String, Failure
     Ok(format!("{key}{certificates}"))
 }
 
-/// Opens the account of this peer, or creates it.
-async fn account(config: &AcmeConfig) -> Result<Account, Failure> {
-    let failed = |error: instant_acme::Error| Failure::of(&error, &config.directory);
+/// Names the certificate that the new one replaces, because Let's Encrypt exempts advised renewals from its limits.
+async fn new_order(account: &Account, config: &AcmeConfig) -> Result<Order, instant_acme::Error> {
+    let names: Vec<Identifier> = config.domains.iter().cloned().map(Identifier::Dns).collect();
+    // An authority refuses this for a certificate of another account, and for one that has been replaced before.
+    if let Some(old) = stored_identifier(config)
+        && let Ok(order) = account.new_order(&NewOrder::new(&names).replaces(old)).await
+    {
+        return Ok(order);
+    }
+    account.new_order(&NewOrder::new(&names)).await
+}
+
+/// The name by which the authority knows the stored certificate.
+pub fn stored_identifier(config: &AcmeConfig) -> Option<CertificateIdentifier<'static>> {
+    let certificate = CertificateDer::from_pem_file(config.files.certificate()).ok()?;
+    CertificateIdentifier::try_from(&certificate).ok()
+}
+
+fn account_builder(config: &AcmeConfig) -> Result<AccountBuilder, Failure> {
     let client = AcmeClient::new(config.ca_file.as_deref());
     let client = client.map_err(|cause| Failure::unreachable(&config.directory, &cause))?;
-    let builder = Account::builder_with_http(Box::new(client));
-    let path = config.files.account();
-    if let Some(credentials) = stored_account(&path) {
-        return builder.from_credentials(credentials).await.map_err(failed);
+    Ok(Account::builder_with_http(Box::new(client)))
+}
+
+pub async fn existing_account(config: &AcmeConfig) -> Result<Option<Account>, Failure> {
+    let Some(credentials) = stored_account(&config.files.account()) else { return Ok(None) };
+    let opened = account_builder(config)?.from_credentials(credentials).await;
+    opened.map(Some).map_err(|error| Failure::of(&error, &config.directory))
+}
+
+/// Opens the account of this peer, or creates it.
+async fn account(config: &AcmeConfig) -> Result<Account, Failure> {
+    if let Some(account) = existing_account(config).await? {
+        return Ok(account);
     }
+    let failed = |error: instant_acme::Error| Failure::of(&error, &config.directory);
+    let builder = account_builder(config)?;
+    let path = config.files.account();
     let contact = config.email.as_ref().map(|email| format!("mailto:{email}"));
     let contact: Vec<&str> = contact.iter().map(String::as_str).collect();
     let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };

@@ -14,15 +14,10 @@ const LONGEST_PAUSE: i64 = 12 * 3600;
 /// After five failed checks, Let's Encrypt refuses a domain for an hour.
 const PAUSE_AFTER_REFUSAL: i64 = 15 * 60;
 
-/// Returns the time of the next attempt. `failures` is the number of failures since the last success or the start of
-/// this process.
-pub fn next_attempt(
-    certificate: Option<&StoredCertificate>,
-    problem: Option<&AcmeProblem>,
-    failures: u32,
-    now: i64,
-) -> i64 {
-    let needed = certificate.map_or(i64::MIN, renewal);
+/// Returns the time of the next attempt. `renewal` is `None` if there is no certificate. `failures` is the number of
+/// failures since the last success or the start of this process.
+pub fn next_attempt(renewal: Option<i64>, problem: Option<&AcmeProblem>, failures: u32, now: i64) -> i64 {
+    let needed = renewal.unwrap_or(i64::MIN);
     let allowed = problem
         .map(|problem| problem.earliest_retry.max(problem.failed_at.saturating_add(pause(failures))))
         // Ignore a time that is further in the future than the longest pause. It was computed while the clock was
@@ -31,10 +26,11 @@ pub fn next_attempt(
     needed.max(allowed.unwrap_or(i64::MIN))
 }
 
-/// Returns when a certificate must be renewed: after two thirds of its lifetime, as Let's Encrypt recommends.
-pub fn renewal(certificate: &StoredCertificate) -> i64 {
+/// Returns when a certificate must be renewed: after two thirds of its lifetime, as Let's Encrypt recommends, or
+/// earlier if the authority has given this `hint`.
+pub fn renewal(certificate: &StoredCertificate, hint: Option<i64>) -> i64 {
     let lifetime = certificate.valid_until.saturating_sub(certificate.valid_from);
-    certificate.valid_until.saturating_sub(lifetime / 3)
+    certificate.valid_until.saturating_sub(lifetime / 3).min(hint.unwrap_or(i64::MAX))
 }
 
 /// Minimum pause after a failure, in seconds. It respects the rate limits of the certificate authority, and also
@@ -69,8 +65,10 @@ mod tests {
     #[test]
     fn a_certificate_is_renewed_after_two_thirds_of_its_lifetime() {
         assert_eq!(next_attempt(None, None, 0, 0), i64::MIN, "at once");
-        assert_eq!(next_attempt(Some(&certificate(0, 90 * DAY)), None, 0, 0), 60 * DAY);
-        assert_eq!(next_attempt(Some(&certificate(DAY, 7 * DAY)), None, 0, 0), 5 * DAY);
+        assert_eq!(renewal(&certificate(0, 90 * DAY), None), 60 * DAY);
+        assert_eq!(renewal(&certificate(0, 90 * DAY), Some(DAY)), DAY);
+        assert_eq!(renewal(&certificate(0, 90 * DAY), Some(99 * DAY)), 60 * DAY, "a hint delays nothing");
+        assert_eq!(renewal(&certificate(DAY, 7 * DAY), None), 5 * DAY);
     }
 
     // guarantees: K10
@@ -81,7 +79,7 @@ mod tests {
         assert_eq!([1, 4, 5, 6].map(|failures| after(Kind::Refused, failures)), [900, 900, 960, 1920]);
         assert_eq!(after(Kind::Unreachable, 0), 0, "after a restart, the next attempt begins at once");
         assert_eq!(after(Kind::Refused, 0), 900, "a restart does not shorten the pause for rate limits");
-        assert_eq!(next_attempt(Some(&certificate(0, 90 * DAY)), Some(&problem(Kind::Refused)), 1, 0), 60 * DAY);
+        assert_eq!(next_attempt(Some(60 * DAY), Some(&problem(Kind::Refused)), 1, 0), 60 * DAY);
     }
 
     #[test]

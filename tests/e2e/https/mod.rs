@@ -106,7 +106,7 @@ async fn a_certificate_is_obtained_renewed_and_used_by_all_public_ports() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_domain_of_a_name_gets_a_certificate_without_a_restart() {
+async fn a_domain_of_a_name_gets_its_own_certificate_and_hints_for_renewal_are_followed() {
     if !needs::are_met(&[Need::Pebble]) {
         return;
     }
@@ -124,7 +124,15 @@ async fn a_domain_of_a_name_gets_a_certificate_without_a_restart() {
     assert_eq!(certificate(port, DOMAINS[1], &root).await, None);
     crate::names::publish(&cluster, 0, "1", &["--domain", DOMAINS[1]]).await;
     assert_ne!(eventually("the certificate of the name", || certificate(port, DOMAINS[1], &root)).await, own);
-    assert_eq!(certificate(port, DOMAINS[0], &root).await, Some(own));
+    assert_eq!(certificate(port, DOMAINS[0], &root).await.as_ref(), Some(&own));
+
+    pebble.advise_renewal(&own).await;
+    // The gateway asks for hints when it starts, and otherwise only after hours.
+    let gateway = cluster.peer(0).service(ServiceKind::Gateway).unwrap();
+    gateway.stop().await;
+    gateway.resume().await;
+    eventually("an early renewal", || async { certificate(port, DOMAINS[0], &root).await.filter(|new| *new != own) })
+        .await;
 }
 
 /// Passes each connection to the next of the ports, as DNS does with several addresses.

@@ -52,8 +52,6 @@ impl Pebble {
             "privateKey": at("server.key"),
             "httpPort": 1,
             "tlsPort": self.checked_port,
-            // Pebble 2.4, which Debian has, knows no profiles.
-            "certificateValidityPeriod": lifetime.as_secs(),
             "profiles": {"default": {"description": "the only one", "validityPeriod": lifetime.as_secs()}},
         }});
         std::fs::write(at("config.json"), config.to_string()).unwrap();
@@ -64,10 +62,27 @@ impl Pebble {
         (process, self.root().await)
     }
 
+    fn client(&self) -> Client {
+        let own = Certificate::from_pem(&std::fs::read(self.ca_file()).unwrap()).unwrap();
+        Client::builder().add_root_certificate(own).user_agent("test").no_proxy().build().unwrap()
+    }
+
+    /// Lets the server advise to renew a certificate at once.
+    pub async fn advise_renewal(&self, certificate: &[u8]) {
+        let text = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, certificate);
+        let advice = json!({"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}});
+        let body = json!({
+            "Certificate": format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"),
+            "ARIResponse": advice.to_string(),
+        });
+        let url = format!("https://localhost:{}/set-renewal-info/", self.ports.monitor);
+        let status = self.client().post(url).json(&body).send().await.unwrap().status();
+        assert!(status.is_success(), "{status}: this needs the version of Pebble in .ci/install.sh");
+    }
+
     /// The root certificate of the certificates that the server issues.
     async fn root(&self) -> Certificate {
-        let own = Certificate::from_pem(&std::fs::read(self.ca_file()).unwrap()).unwrap();
-        let client = Client::builder().add_root_certificate(own).no_proxy().build().unwrap();
+        let client = self.client();
         let url = format!("https://localhost:{}/roots/0", self.ports.monitor);
         eventually("pebble", || async {
             let answer = client.get(&url).send().await.ok()?.bytes().await.ok()?;
