@@ -38,10 +38,12 @@ const ATTEMPT_DEADLINE: Duration = Duration::from_secs(15 * 60);
 /// Maximum time to wait until the public ports accept connections. The certificate authority connects to one of them.
 const PORTS_DEADLINE: Duration = Duration::from_secs(60);
 const PORTS_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const METRIC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps the certificate of the configured domains valid, and one for each domain of a name, until `shutdown`.
 pub async fn keep_all_valid(config: AcmeConfig, cluster: Arc<Cluster>, mut names: NamesView, shutdown: Shutdown) {
     let turn = Arc::new(Mutex::new(()));
+    let reporting = report_expiry_of_names(&config, names.clone());
     let of_names = async {
         let mut renewals: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
         while names.changed().await.is_ok() {
@@ -67,7 +69,28 @@ pub async fn keep_all_valid(config: AcmeConfig, cluster: Arc<Cluster>, mut names
             }
         }
     };
-    tokio::join!(keep_valid(config.clone(), cluster.clone(), turn.clone(), shutdown.clone()), shutdown.race(of_names));
+    tokio::join!(
+        keep_valid(config.clone(), cluster.clone(), turn.clone(), shutdown.clone()),
+        shutdown.race(of_names),
+        shutdown.race(reporting)
+    );
+}
+
+/// Publishes the earliest expiry among the certificates for the domains of names. A series for each domain would outlast
+/// its name.
+async fn report_expiry_of_names(config: &AcmeConfig, names: NamesView) {
+    let gauge = metrics::gauge!("pinfold_gateway_certificate_expiry_timestamp_seconds", "section" => "names");
+    loop {
+        let known = names.borrow().clone().unwrap_or_default();
+        let mut earliest = f64::INFINITY;
+        for domain in known.iter().flat_map(|name| &name.domains).filter(|domain| !config.domains.contains(domain)) {
+            if let Some(stored) = config.files.of_domain(domain).stored() {
+                earliest = earliest.min(stored.valid_until as f64);
+            }
+        }
+        gauge.set(earliest);
+        sleep(METRIC_INTERVAL).await;
+    }
 }
 
 /// Deletes the files of domains that no name has. Valid certificates stay, because a peer that catches up may not know
