@@ -247,6 +247,7 @@ fn libraries_are_used_only_in_their_modules() {
                 "api-gateway/src/certificates/",
                 "api-gateway/src/webhook.rs",
                 "common/src/config/",
+                "common/src/telemetry/export.rs",
                 "components/client/src/upload/inputs.rs",
                 "ctl/src/commands/gateway.rs",
                 "ctl/src/commands/import/",

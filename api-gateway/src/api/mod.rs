@@ -35,10 +35,9 @@ use metrics::Histogram;
 use pinfold_common::Result;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_http::{Handler, is_grpc};
-use tracing::Instrument as _;
 
 use self::grpc::Grpc;
-use self::pipeline::span_of;
+use self::pipeline::{in_span, span_of};
 use self::rest::Rest;
 use self::web::{Web, is_for_web_page};
 use crate::auth::AccessControl;
@@ -106,6 +105,6 @@ impl Handler for RestAndGrpc {
             return self.answer(request).await;
         }
         let span = span_of(&request);
-        self.answer(request).instrument(span).await
+        in_span(span, Box::pin(self.answer(request))).await
     }
 }

@@ -9,11 +9,11 @@ use http::header::{ORIGIN, RETRY_AFTER, VARY, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use metrics::Counter;
 use pinfold_common::model::pin::MAX_REQUEST_KEY_BYTES;
-use pinfold_common::telemetry::trace::continue_caller;
+use pinfold_common::telemetry::trace::{continue_caller, record_status};
 use pinfold_common::{Error, Result};
 use pinfold_http::Cors;
 use tower::{Layer as _, ServiceExt as _, service_fn};
-use tracing::Span;
+use tracing::{Instrument as _, Span};
 
 use crate::api::revocation::{revocable_request, revocable_response};
 use crate::auth::{Access, AccessControl, Refusal, User};
@@ -28,6 +28,13 @@ pub fn span_of(request: &Request<Body>) -> Span {
     let span = tracing::info_span!("request", method = %request.method(), path = request.uri().path());
     continue_caller(&span, request.headers());
     span
+}
+
+/// Answers a request within its span.
+pub async fn in_span(span: Span, answering: impl Future<Output = Response<Body>>) -> Response<Body> {
+    let answer = answering.instrument(span.clone()).await;
+    record_status(&span, answer.status());
+    answer
 }
 
 /// Whether the request is a health check of an HTTP API. Health checks need no credentials.

@@ -13,6 +13,7 @@ mod ports;
 mod repeated;
 mod secrets;
 mod shared;
+mod traces;
 pub mod tree;
 mod values;
 mod write;
@@ -509,22 +510,7 @@ impl File {
     }
 
     pub fn telemetry(&self, service: ServiceKind) -> Result<Telemetry> {
-        let tracing = self.bool("observations.tracing.enable_tracing")?;
-        let sampling = self.number("observations.tracing.sampling_prob")?;
-        if sampling < 0.0 {
-            return Err(Error::invalid("observations.tracing.sampling_prob: must not be negative"));
-        }
-        let endpoint = self.string("observations.tracing.otlp_endpoint")?;
-        if tracing && !["http://", "https://"].iter().any(|scheme| endpoint.starts_with(scheme)) {
-            return Err(Error::invalid("observations.tracing.otlp_endpoint: must begin with http:// or https://"));
-        }
-        Ok(Telemetry {
-            log: self.log(service)?,
-            otlp_endpoint: tracing.then_some(endpoint),
-            sampling,
-            service_name: format!("{}/{}", self.string("observations.tracing.service_name")?, service.name()),
-            peername: self.peername()?,
-        })
+        Ok(Telemetry { log: self.log(service)?, traces: self.trace_export(service)? })
     }
 }
 

@@ -107,6 +107,14 @@ pub fn continue_caller(span: &tracing::Span, headers: &http::HeaderMap) {
     }
 }
 
+/// Adds the status of a response to the span of its request.
+pub fn record_status(span: &tracing::Span, status: http::StatusCode) {
+    span.set_attribute("http.response.status_code", i64::from(status.as_u16()));
+    if status.is_server_error() {
+        span.set_status(opentelemetry::trace::Status::error(""));
+    }
+}
+
 /// Runs each request in a span of its own, as a child of the caller's span.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TraceLayer;

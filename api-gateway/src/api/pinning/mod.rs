@@ -19,10 +19,9 @@ use pinfold_common::formats::pin_object;
 use pinfold_common::query::Query;
 use pinfold_common::{Code, Error, Result};
 use pinfold_http::{Cors, Handler, HttpConfig};
-use tracing::Instrument as _;
 
 use self::routes::{Route, route};
-use crate::api::pipeline::{self, NoRoute, ResponseCounters, request_key, span_of, with_access_control};
+use crate::api::pipeline::{self, NoRoute, ResponseCounters, in_span, request_key, span_of, with_access_control};
 use crate::auth::{AccessControl, User};
 use crate::config::Config;
 use crate::operations::Operations;
@@ -72,7 +71,7 @@ impl Handler for Pinning {
             return self.0.answer(request).await;
         }
         let span = span_of(&request);
-        self.0.answer(request).instrument(span).await
+        in_span(span, Box::pin(self.0.answer(request))).await
     }
 }
 

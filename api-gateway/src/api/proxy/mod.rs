@@ -42,14 +42,13 @@ use pinfold_common::text;
 use pinfold_common::time::parse_duration;
 use pinfold_common::{Code, Error, Result};
 use pinfold_http::{CloseConnection, Handler};
-use tracing::Instrument as _;
 
 use self::calls::{Command, Refused, Route};
 use self::cid_text::CidText;
 use self::respond::Answer;
 use self::upload::Files;
 use crate::api::multipart;
-use crate::api::pipeline::{ResponseCounters, span_of, with_access_control};
+use crate::api::pipeline::{ResponseCounters, in_span, span_of, with_access_control};
 use crate::auth::{AccessControl, User};
 use crate::config::NodeKind;
 use crate::config::ProxyConfig;
@@ -107,7 +106,7 @@ impl Handler for Proxy {
         let started = Instant::now();
         let answer = if self.0.is_traced {
             let span = span_of(&request);
-            self.0.answer(request).instrument(span).await
+            in_span(span, Box::pin(self.0.answer(request))).await
         } else {
             self.0.answer(request).await
         };

@@ -633,9 +633,11 @@ pub const KEYS: &[Key] = keys! {
     "observations.metrics.reporting_interval", Duration, "\"30s\"", Ignored;
     /// Send traces to a collector.
     "observations.tracing.enable_tracing", Bool, "false", Shown;
-    /// Address of the trace collector, which must support OTLP over gRPC. With `https`, it needs a certificate of a public
-    /// authority.
+    /// Address of the trace collector. Without this setting, the [variables of OpenTelemetry](../guides/monitoring.md#traces)
+    /// apply. With `https`, the collector needs a certificate that the system trusts.
     "observations.tracing.otlp_endpoint", Text, "\"http://127.0.0.1:4317\"", Hidden;
+    /// `grpc` or `http/protobuf`. If it is empty, the protocol follows from the variables or from the address.
+    "observations.tracing.otlp_protocol", Text, "\"\"", Hidden;
     /// Jaeger supports OTLP. Use `observations.tracing.otlp_endpoint`.
     "observations.tracing.jaeger_agent_endpoint", Multiaddr, "\"/ip4/0.0.0.0/udp/6831\"", Ignored;
     /// Fraction of the requests that are traced, from 0 to 1.
