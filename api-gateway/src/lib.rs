@@ -12,7 +12,7 @@
 //!   Service API) and `web/`, with `proxy/calls.rs` (the API of Kubo), and for `grpc/` with the `.proto` files.
 //! - `operations/`: one function per use case, with the permission that it needs. `privacy.rs` shows a result as its
 //!   user may see it.
-//! - `jobs/`: shared lists and mirrors, notifications for `webhook.rs`, and scheduled backups. `lists/mirror/plan.rs`
+//! - `jobs/`: shared lists and mirrors, notifications for `webhook/`, and scheduled backups. `lists/mirror/plan.rs`
 //!   decides what a mirror keeps.
 //! - `watchdog/`: sends this peer's troubles to all peers, and the verdict to the metrics and the notifications.
 //! - `certificates/`: obtains and renews the certificate of all public ports. Any peer answers its challenges.

@@ -245,7 +245,7 @@ fn libraries_are_used_only_in_their_modules() {
                 "components/backup/",
                 "ipfs/network/",
                 "api-gateway/src/certificates/",
-                "api-gateway/src/webhook.rs",
+                "api-gateway/src/webhook/",
                 "common/src/config/",
                 "common/src/telemetry/export.rs",
                 "components/client/src/upload/inputs.rs",

@@ -562,9 +562,12 @@ pub const KEYS: &[Key] = keys! {
     /// Maximum delay before a failed pin is tried again.
     "pin_tracker.stateless.last_retry_delay", Duration, "\"6h0m0s\"", Hidden;
 
-    /// Webhook to which problems and their ends are posted, as `{"text": "…"}`. Set it on every peer, because normally
+    /// Webhook to which problems and their ends are posted. Set it on every peer, because normally
     /// only the leader posts. It is a secret.
     "monitor.notify_url", Text, "\"\"", Hidden;
+    /// The [service](../guides/monitoring.md#get-notified) behind the webhook: `slack`, `discord`, `teams`, `ntfy`,
+    /// `telegram`, or `text` for `{"text": "…"}`. With `auto`, the URL decides.
+    "monitor.notify_format", Text, "\"auto\"", Hidden;
     /// Time for which a problem must last before it is posted to the webhook, if a restart could have caused it.
     "monitor.notify_after", Duration, "\"2m0s\"", Hidden;
     /// Interval at which all peers are checked. Problems raise alerts.
