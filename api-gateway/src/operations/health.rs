@@ -64,7 +64,7 @@ impl Operations {
             let why = format!("{name} has no webhook; run `ctl config set {key} <URL>` there, and restart it");
             return Err(Error::new(Code::Rejected, why));
         };
-        let posted = webhook.post("Test: alerts will arrive here.").await;
+        let posted = webhook.post("Test: alerts will arrive here.").await.map_err(|failure| failure.error);
         audit::record(user, "test the webhook", &audit::WHOLE, &posted);
         posted
     }

@@ -3,6 +3,7 @@
 //! All peers follow the problems, but normally only the acting one posts them. It is the *speaker*. A peer keeps its
 //! messages in a file until the webhook has accepted them.
 
+mod delivery;
 mod ledger;
 
 use std::path::{Path, PathBuf};
@@ -14,14 +15,15 @@ use pinfold_doctor::{Doctor, Verdict};
 use pinfold_proto::monitor::Alert;
 use tokio::time::Instant;
 
+use self::delivery::{Delivery, PAUSE};
 use self::ledger::Ledger;
 use super::acting;
 use crate::cluster::Cluster;
 use crate::webhook::Webhook;
 
 const FILE_NAME: &str = "notifications.json";
-const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(120);
+/// Maximum number of requests after one verdict, so that a backlog does not hold up the next verdict.
+const POSTS_AT_ONCE: usize = 10;
 
 pub struct Notifier {
     cluster: Arc<Cluster>,
@@ -35,7 +37,7 @@ pub struct Notifier {
     started: Instant,
     had_leader_at: Instant,
     next_post: Instant,
-    retry_delay: Duration,
+    delivery: Delivery,
 }
 
 impl Notifier {
@@ -56,7 +58,7 @@ impl Notifier {
             started: now,
             had_leader_at: now,
             next_post: now,
-            retry_delay: MIN_RETRY_DELAY,
+            delivery: Delivery::default(),
         }
     }
 
@@ -74,20 +76,27 @@ impl Notifier {
     }
 
     async fn post(&mut self) {
-        while let Some(text) = self.ledger.waiting.front().filter(|_| Instant::now() >= self.next_post) {
-            match self.webhook.post(text).await {
-                Ok(()) => {
-                    self.ledger.waiting.pop_front();
-                    self.retry_delay = MIN_RETRY_DELAY;
+        for _ in 0..POSTS_AT_ONCE {
+            let is_due = self.next_post <= Instant::now() + PAUSE;
+            let Some(text) = self.ledger.waiting.front().filter(|_| is_due) else { return };
+            tokio::time::sleep_until(self.next_post).await;
+            let result = self.webhook.post(self.delivery.text(text)).await;
+            let next = self.delivery.record(&result);
+            self.next_post = Instant::now() + next.pause;
+            match result.map_err(|failure| failure.error) {
+                Ok(()) => self.doctor.set_webhook_problem(None),
+                Err(error) if next.is_done => {
+                    tracing::warn!(%error, ?text, "gave up a message that the webhook refuses");
                     self.doctor.set_webhook_problem(None);
-                    self.save().await;
                 }
                 Err(error) => {
                     tracing::warn!(%error, waiting = self.ledger.waiting.len(), "cannot post an alert; will try again");
                     self.doctor.set_webhook_problem(Some(error.message));
-                    self.next_post = Instant::now() + self.retry_delay;
-                    self.retry_delay = MAX_RETRY_DELAY.min(self.retry_delay * 2);
                 }
+            }
+            if next.is_done {
+                self.ledger.waiting.pop_front();
+                self.save().await;
             }
         }
     }
