@@ -1,6 +1,7 @@
 //! Lets `object_store` use the HTTP client of Pinfold, with its certificate authorities and proxy settings.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -17,6 +18,8 @@ use pinfold_common::http_client;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of a whole request. A pack needs this long at about 30 kB/s.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(600);
+/// Number of failed connections after which a server that has never answered counts as a wrong address.
+const FIRST_ATTEMPTS: usize = 10;
 
 #[derive(Clone, Debug)]
 pub struct Connector {
@@ -28,6 +31,8 @@ pub struct Connector {
 struct Service {
     client: reqwest::Client,
     connector: Connector,
+    has_answered: AtomicBool,
+    failures: AtomicUsize,
 }
 
 impl HttpConnector for Connector {
@@ -35,7 +40,12 @@ impl HttpConnector for Connector {
         let builder = http_client::builder().http1_only().redirect(reqwest::redirect::Policy::none());
         let client = builder.connect_timeout(CONNECT_DEADLINE).timeout(REQUEST_DEADLINE).build();
         let client = client.map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?;
-        Ok(HttpClient::new(Service { client, connector: self.clone() }))
+        Ok(HttpClient::new(Service {
+            client,
+            connector: self.clone(),
+            has_answered: AtomicBool::new(false),
+            failures: AtomicUsize::new(0),
+        }))
     }
 }
 
@@ -47,12 +57,41 @@ impl HttpService for Service {
             self.connector.sign_again(&mut request)?;
         }
         let request = reqwest::Request::try_from(request.map(reqwest::Body::wrap)).map_err(classify)?;
-        let response: http::Response<reqwest::Body> = self.client.execute(request).await.map_err(classify)?.into();
+        let response: http::Response<reqwest::Body> =
+            self.client.execute(request).await.map_err(|error| self.unanswered(error))?.into();
+        self.has_answered.store(true, Ordering::Relaxed);
+        self.connector.check_region(&response)?;
         Ok(response.map(|body| HttpResponseBody::new(body.map_err(classify))))
     }
 }
 
+impl Service {
+    fn unanswered(&self, error: reqwest::Error) -> HttpError {
+        let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
+        if failures >= FIRST_ATTEMPTS && !self.has_answered.load(Ordering::Relaxed) {
+            return final_error(pinfold_common::error::root_cause(&error).to_string());
+        }
+        classify(error)
+    }
+}
+
+/// An error after which `object_store` does not try again.
+fn final_error(message: String) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(message))
+}
+
 impl Connector {
+    /// Amazon names the right region in a header, which `object_store` drops.
+    fn check_region<B>(&self, response: &http::Response<B>) -> Result<(), HttpError> {
+        let is_misdirected = response.status().is_redirection() || response.status() == http::StatusCode::BAD_REQUEST;
+        match response.headers().get("x-amz-bucket-region").and_then(|region| region.to_str().ok()) {
+            Some(region) if is_misdirected && region != self.region => {
+                Err(final_error(format!("the bucket is not in {}; set AWS_REGION={region}", self.region)))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Amazon refuses a checksum that the signature does not cover.
     fn sign_again(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
         let body_hash = request.headers().get("x-amz-content-sha256").and_then(|hash| hex::decode(hash).ok());

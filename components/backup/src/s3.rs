@@ -6,14 +6,16 @@ use std::time::Duration;
 use object_store::aws::{AmazonS3Builder, AwsCredential};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 use pinfold_common::ids::shorten;
 use pinfold_common::{Error, Result};
 use reqwest::Url;
 
 const SCHEME: &str = "s3://";
 /// A request that keeps failing is given up after this time.
-const RETRY_TIME: Duration = Duration::from_secs(30);
+const RETRY_TIME: Duration = Duration::from_secs(60);
+/// Longest pause between two attempts.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// The parts of `s3://<bucket>/<prefix>`.
 pub struct Address<'a> {
@@ -71,7 +73,11 @@ impl Address<'_> {
         let credential = Arc::new(AwsCredential { key_id: id, secret_key: key, token });
         let mut builder = AmazonS3Builder::new()
             .with_http_connector(crate::http::Connector { credential: credential.clone(), region: region.clone() })
-            .with_retry(RetryConfig { retry_timeout: RETRY_TIME, ..RetryConfig::default() })
+            .with_retry(RetryConfig {
+                retry_timeout: RETRY_TIME,
+                max_retries: usize::MAX,
+                backoff: BackoffConfig { max_backoff: MAX_PAUSE, ..BackoffConfig::default() },
+            })
             .with_bucket_name(self.bucket)
             .with_disable_bulk_delete(true)
             .with_virtual_hosted_style_request(is_virtual_hosted)
@@ -156,6 +162,9 @@ pub fn explain(error: &str) -> String {
             [("&quot;", "\""), ("&apos;", "'"), ("&#39;", "'"), ("&lt;", "<"), ("&gt;", ">"), ("&amp;", "&")];
         Some(entities.iter().fold(text.trim().to_owned(), |text, (entity, plain)| text.replace(entity, plain)))
     };
+    if let Some(region) = element("Region").filter(|_| error.contains("AuthorizationHeaderMalformed")) {
+        return format!("the bucket is in another region; set AWS_REGION={region}");
+    }
     match (element("Code"), element("Message")) {
         (Some(code), Some(message)) if !message.is_empty() => format!("the server answers: {message} ({code})"),
         (Some(code), _) => format!("the server answers: {code}"),

@@ -231,7 +231,8 @@ impl Target {
         let listed = self.store.list_with_delimiter(Some(&Path::from(folder))).await.map_err(self.failed(&action))?;
         let name = |path: &Path| path.filename().unwrap_or_default().to_owned();
         let mut listing = Listing { files: Vec::new(), folders: listed.common_prefixes.iter().map(name).collect() };
-        for file in listed.objects {
+        // Web consoles create a folder as an empty object with the name of that folder.
+        for file in listed.objects.into_iter().filter(|file| file.location != Path::from(folder)) {
             listing.files.push(File {
                 name: name(&file.location),
                 bytes: Some(file.size),
