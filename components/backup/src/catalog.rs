@@ -15,7 +15,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Row as _, SqliteConnection};
 use crate::layout::{self, INDEXES, PACKS};
 use crate::pack::{Entry, Index, index_path, pack_path};
 use crate::salvage;
-use crate::target::Target;
+use crate::target::{Target, is_withheld};
 
 const CACHE_KIB: u32 = 32 * 1024;
 const PARALLEL_READS: usize = 8;
@@ -319,8 +319,10 @@ async fn insert_entries(connection: &mut SqliteConnection, pack: usize, entries:
 /// Reads the index of a pack, and scans the pack for what the index lacks. `size` is `None` if it cannot be read.
 async fn read_index(target: Target, name: String, size: Option<u64>, access: Access) -> Result<(Pack, Index)> {
     let file = target.get(&index_path(&name)).await;
-    if file.is_err() {
-        target.check_present().await?;
+    match &file {
+        Ok(_) => {}
+        Err(error) if is_withheld(error) => return Err(error.clone()),
+        Err(_) => target.check_present().await?,
     }
     let mut index = file.as_ref().ok().and_then(|file| Index::from_file(file.as_ref()?)).unwrap_or_default();
     let bytes = size.unwrap_or(0);

@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::catalog::{Catalog, Located, Pack};
 use crate::pack::{Entry, pack_path};
 use crate::salvage::{self, Salvaged};
-use crate::target::Target;
+use crate::target::{Target, is_withheld};
 
 /// Blocks that are further apart in a pack are read by separate requests.
 const MAX_GAP_BYTES: u64 = 512 << 10;
@@ -40,6 +40,17 @@ pub struct Run {
     pub blocks: Vec<(Located, Found)>,
     /// Why a part of the pack cannot be read.
     pub error: Option<Error>,
+}
+
+impl Run {
+    /// Fails if blocks only look damaged, because the server does not hand out their pack.
+    pub fn unless_withheld(self) -> Result<Run> {
+        let lacks_blocks = self.blocks.iter().any(|(_, found)| matches!(found, Found::Damaged));
+        match self.error {
+            Some(error) if lacks_blocks && is_withheld(&error) => Err(error),
+            Some(_) | None => Ok(self),
+        }
+    }
 }
 
 /// Reads the reached blocks that `is_wanted` selects. A pack that cannot be read does not end the stream.

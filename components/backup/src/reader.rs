@@ -48,7 +48,7 @@ impl Reader {
         let bytes = self.catalog.part_bytes().await?;
         let closest_pin = self.catalog.closest_pin().and_then(|pin| Cid::try_from(pin).ok());
 
-        let runs = read_reached(&self.target, &mut self.catalog, |_| true);
+        let runs = read_reached(&self.target, &mut self.catalog, |_| true).map(|run| run?.unless_withheld());
         let blocks = runs.map_ok(|run| run.blocks.into_iter().map(|(_, found)| found.into_block()).collect()).boxed();
         Ok(Content { missing, unfinished, bytes, closest_pin, blocks })
     }

@@ -153,6 +153,15 @@ fn parse_endpoint(text: &str) -> Result<Url> {
     url.ok_or_else(|| Error::invalid("AWS_ENDPOINT_URL must be like https://s3.example.org, without credentials"))
 }
 
+pub fn is_archived(error: &object_store::Error) -> bool {
+    error.to_string().contains("<Code>InvalidObjectState</Code>")
+}
+
+pub fn is_busy(error: &object_store::Error) -> bool {
+    let text = error.to_string();
+    text.contains("503 Service Unavailable") || text.contains("429 Too Many Requests")
+}
+
 /// Replaces an error that ends in the XML document of a server by the sentence in that document.
 pub fn explain(error: &str) -> String {
     let element = |name: &str| {

@@ -8,7 +8,7 @@ use ipfs_unixfs::{Verified, inline_data};
 use pinfold_common::{Cid, Error, Result};
 
 use crate::pack::{Entry, Index, index_path, pack_path};
-use crate::target::Target;
+use crate::target::{Target, is_withheld};
 
 /// The unit in which a disk fails.
 const SECTOR_BYTES: u64 = 4096;
@@ -111,7 +111,10 @@ pub async fn mark_damage(target: &Target, name: &str, pack_bytes: u64) -> Result
     // Without a usable index, every reader scans the pack, and finds only its intact blocks.
     let Ok(Some(file)) = target.get(&index_path(name)).await else { return target.check_present().await };
     let Some(old) = Index::from_file(&file) else { return Ok(()) };
-    let pack = read(target, &pack_path(name), 0..pack_bytes).await?.bytes;
+    let Salvaged { bytes: pack, error } = read(target, &pack_path(name), 0..pack_bytes).await?;
+    if error.as_ref().is_some_and(is_withheld) {
+        return Ok(());
+    }
 
     let mut entries = Vec::new();
     for entry in old.entries {

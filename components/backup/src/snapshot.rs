@@ -26,7 +26,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::layout;
 use crate::lock::Lock;
-use crate::target::Target;
+use crate::target::{Target, is_withheld};
 
 pub const FOLDER: &str = "backups";
 const MANIFEST: &str = ".json";
@@ -161,7 +161,7 @@ async fn fetch_message<M: prost::Message + Default>(target: &Target, file: Strin
 
 async fn fetch_pinset(target: &Target, file: String, sha256: &str) -> Result<File> {
     let download = target.store.get(&Path::from(file.as_str())).await;
-    let mut download = download.map_err(target.failed("read the pinset"))?.into_stream();
+    let mut download = download.map_err(|error| target.unreadable(&file, error))?.into_stream();
     let mut pinset = tempfile::tempfile_in(&target.scratch).map_err(failed)?;
     let mut hash = Context::new(&SHA256);
     while let Some(bytes) = download.try_next().await.map_err(target.failed("read the pinset"))? {
@@ -217,6 +217,7 @@ async fn fetch_manifest(target: &Target, name: &str) -> Result<Option<Manifest>>
     match target.get(&file).await {
         Ok(Some(bytes)) => Ok(parse(&bytes)),
         Ok(None) => Err(Error::not_found(format!("{target} has no file {file}"))),
+        Err(error) if is_withheld(&error) => Err(error),
         Err(_) => target.check_present().await.map(|()| None),
     }
 }

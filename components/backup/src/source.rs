@@ -49,8 +49,10 @@ impl BlockSource for TargetBlocks {
             fits
         });
 
-        let runs: Vec<_> =
-            read_blocks(&self.target, packs, stream::iter(located).map(Ok).boxed()).try_collect().await?;
+        let runs: Vec<_> = read_blocks(&self.target, packs, stream::iter(located).map(Ok).boxed())
+            .map(|run| run?.unless_withheld())
+            .try_collect()
+            .await?;
         let problem = if runs.is_empty() { "is not in the backup" } else { "is damaged in the backup" };
         let found = runs.into_iter().flat_map(|run| run.blocks).map_while(|(_, found)| found.into_block());
         // The target knows each block under one version of its CID.

@@ -185,6 +185,7 @@ impl Target {
         match download.await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) if s3::is_archived(&error) => Err(self.unreadable(path, error)),
             Err(
                 error @ (object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. }),
             ) if self.folder.is_none() => {
@@ -193,12 +194,26 @@ impl Target {
                     "{refusal}; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the rights of this key"
                 )))
             }
-            Err(error) => Err(self.failed(&format!("read {path}"))(error)),
+            Err(error) => Err(self.unreadable(path, error)),
         }
     }
 
     pub(crate) async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
-        self.store.get_range(&Path::from(path), range).await.map_err(self.failed(&format!("read {path}")))
+        self.store.get_range(&Path::from(path), range).await.map_err(|error| self.unreadable(path, error))
+    }
+
+    /// Describes a failed read. [`is_withheld`] says whether the result rules out damage as the cause.
+    pub(crate) fn unreadable(&self, path: &str, error: object_store::Error) -> Error {
+        let failure = self.failed(&format!("read {path}"))(&error);
+        match error {
+            _ if self.is_folder() => failure,
+            _ if s3::is_archived(&error) => Error::rejected(format!(
+                "{failure}; the file is in an archive storage class; restore it with the tools of your provider, and try again"
+            )),
+            object_store::Error::PermissionDenied { .. } => Error::rejected(failure.message),
+            _ if s3::is_busy(&error) => Error::new(Code::Exhausted, failure.message),
+            _ => failure,
+        }
     }
 
     /// The file appears only when it is complete and durable.
@@ -261,6 +276,11 @@ impl Target {
             }
         }
     }
+}
+
+/// Whether a read has failed because the server does not hand out the file now. That says nothing about damage.
+pub(crate) fn is_withheld(error: &Error) -> bool {
+    matches!(error.code, Code::Rejected | Code::Exhausted)
 }
 
 /// Follows `..` and links in that part of a folder's name which exists.

@@ -8,7 +8,7 @@ use pinfold_common::Result;
 use crate::catalog::{Access, Catalog};
 use crate::lock::Lock;
 use crate::pack::pack_path;
-use crate::read::{Found, read_reached};
+use crate::read::{Found, Run, read_reached};
 use crate::snapshot::{Manifest, Snapshot};
 use crate::target::Target;
 use crate::walk::{Gaps, walk, walk_on};
@@ -58,7 +58,7 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
     let packs = catalog.packs.clone();
     let mut outdated_indexes = BTreeSet::new();
     let mut runs = read_reached(target, &mut catalog, |_| true);
-    while let Some(run) = runs.try_next().await? {
+    while let Some(run) = runs.try_next().await?.map(Run::unless_withheld).transpose()? {
         let file = pack_path(&packs[run.pack].name);
         if let Some(error) = run.error {
             verified.unreadable.insert(file.clone(), error.message);
