@@ -1,6 +1,10 @@
 //! Lets only one program at a time change a target. Otherwise, one could delete blocks that the other has just decided
 //! not to upload. A program writes its lock first and then looks for others, so two never both succeed.
+//!
+//! A locked bucket lets nobody replace or delete a file. There, a lock `<name>` is renewed by further files
+//! `<name>.<random>`, and ended by a file `<name>.ended`.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -12,9 +16,12 @@ use crate::layout;
 use crate::target::{File, Target};
 
 const FOLDER: &str = "locks";
+const ENDED: &str = ".ended";
 const RENEWAL: Duration = Duration::from_secs(30);
 /// A lock that has not been renewed for this long is ignored. Its holder gives up after half of this time.
 const LIFE: Duration = Duration::from_secs(600);
+/// Maximum number of files of ended locks that one program deletes. It does not renew its own lock meanwhile.
+const MAX_REMOVED_FILES: usize = 200;
 
 #[derive(Serialize, Deserialize)]
 struct Holder {
@@ -84,14 +91,25 @@ impl Lock {
 
     /// Fails unless this program still has the lock. Call it before a step that relies on being alone.
     pub async fn check(&self) -> Result<()> {
-        let exists = self.target.get(&self.path).await?.is_some();
-        if exists && self.is_fresh() { Ok(()) } else { Err(self.lost()) }
+        if self.exists().await? && self.is_fresh() { Ok(()) } else { Err(self.lost()) }
     }
 
     /// Deletes a file of the target, if this program still has the lock.
     pub async fn delete(&self, path: &str) -> Result<()> {
         self.check().await?;
-        self.target.delete(path).await
+        match self.target.delete(path).await {
+            Err(error) if !self.target.is_folder() => {
+                let advice = "if the bucket is locked, raise --keep or backup.target_keep, so that backups outlast its retention";
+                Err(Error::new(error.code, format!("{error}; {advice}")))
+            }
+            deleted => deleted,
+        }
+    }
+
+    /// False if another program has ended the lock.
+    async fn exists(&self) -> Result<bool> {
+        let has_file = self.target.get(&self.path).await?.is_some();
+        Ok(has_file && self.target.get(&format!("{}{ENDED}", self.path)).await?.is_none())
     }
 
     fn is_fresh(&self) -> bool {
@@ -119,43 +137,77 @@ impl Lock {
     }
 
     /// Returns false if another program has removed the lock.
-    async fn renew(&self) -> Result<bool> {
-        if self.target.get(&self.path).await?.is_none() {
+    pub(crate) async fn renew(&self) -> Result<bool> {
+        if !self.exists().await? {
             return Ok(false);
         }
-        self.target.put(&self.path, self.content.clone()).await?;
+        match self.target.put(&self.path, self.content.clone()).await {
+            Err(_) if !self.target.is_folder() => {
+                self.target.put(&format!("{}.{}", self.path, crate::random_name()), self.content.clone()).await?;
+            }
+            replaced => replaced?,
+        }
         Ok(true)
     }
 
     async fn release(&self) {
         // A lock that stays behind expires.
-        let _ = self.target.delete(&self.path).await;
+        let _ = tokio::time::timeout(RENEWAL, end(&self.target, &self.path)).await;
     }
 }
 
-async fn check_others(target: &Target, path: &str, own: &Holder) -> Result<()> {
-    let mut locks = target.list(FOLDER).await?;
-    locks.retain(|lock| layout::is_random_name(&lock.name));
-    let path_of = |lock: &File| format!("{FOLDER}/{}", lock.name);
-    // Only the clock of the target is used.
-    let now = locks.iter().find(|lock| path_of(lock) == path).map(|lock| lock.modified);
-    let now = now.ok_or_else(|| Error::unavailable(format!("{target} does not list a file that was just written")))?;
-
-    for lock in locks.iter().filter(|lock| path_of(lock) != path) {
-        let Some(bytes) = target.get(&path_of(lock)).await? else { continue };
-        let holder = serde_json::from_slice::<Holder>(&bytes).ok();
-        let is_old = now.duration_since(lock.modified).is_ok_and(|age| age > LIFE);
-        if !is_old && !holder.as_ref().is_some_and(|holder| holder.has_ended(own)) {
-            let who = match holder {
-                Some(holder) => format!("process {} on {}", holder.process, holder.host),
-                None => "another program".to_owned(),
-            };
-            let minutes = LIFE.as_secs() / 60;
-            return Err(Error::unavailable(format!(
-                "{target} is being changed by {who}; if that has ended, its lock expires within {minutes} minutes"
-            )));
-        }
-        target.delete(&path_of(lock)).await?;
+async fn end(target: &Target, path: &str) -> Result<()> {
+    match target.delete(path).await {
+        Err(_) if !target.is_folder() => target.put(&format!("{path}{ENDED}"), Bytes::from_static(b"{}")).await,
+        deleted => deleted,
     }
+}
+
+async fn check_others(target: &Target, own_path: &str, own: &Holder) -> Result<()> {
+    let mut locks: BTreeMap<String, Vec<File>> = BTreeMap::new();
+    for file in target.list(FOLDER).await? {
+        let (name, suffix) = file.name.split_at(file.name.find('.').unwrap_or(file.name.len()));
+        if layout::is_random_name(name) && (matches!(suffix, "" | ENDED) || layout::is_random_name(&suffix[1..])) {
+            locks.entry(format!("{FOLDER}/{name}")).or_default().push(file);
+        }
+    }
+    // Only the clock of the target is used.
+    let now = locks.remove(own_path).and_then(|files| Some(files.first()?.modified));
+    let now = now.ok_or_else(|| Error::unavailable(format!("{target} does not list a file that was just written")))?;
+    for (path, files) in &locks {
+        if files.iter().any(|file| file.name.ends_with(ENDED)) {
+            continue;
+        }
+        let is_old = files.iter().all(|file| now.duration_since(file.modified).is_ok_and(|age| age > LIFE));
+        if !is_old && let Some(bytes) = target.get(path).await? {
+            let holder = serde_json::from_slice::<Holder>(&bytes).ok();
+            if !holder.as_ref().is_some_and(|holder| holder.has_ended(own)) {
+                return Err(in_use(target, holder));
+            }
+        }
+        end(target, path).await?;
+    }
+    remove_ended(target, locks.into_values().flatten().collect()).await;
     Ok(())
+}
+
+fn in_use(target: &Target, holder: Option<Holder>) -> Error {
+    let who = match holder {
+        Some(holder) => format!("process {} on {}", holder.process, holder.host),
+        None => "another program".to_owned(),
+    };
+    let minutes = LIFE.as_secs() / 60;
+    Error::unavailable(format!(
+        "{target} is being changed by {who}; if that has ended, its lock expires within {minutes} minutes"
+    ))
+}
+
+/// Deletes the oldest files first, as far as the bucket allows. The mark of an end thus outlasts its lock.
+async fn remove_ended(target: &Target, mut files: Vec<File>) {
+    files.sort_by_key(|file| (file.modified, file.name.len()));
+    for file in files.iter().take(MAX_REMOVED_FILES) {
+        if target.delete(&format!("{FOLDER}/{}", file.name)).await.is_err() {
+            return;
+        }
+    }
 }

@@ -131,6 +131,18 @@ impl Target {
         Ok(Target { store, name, folder: Some(text.into()), secrets: Vec::new(), scratch })
     }
 
+    /// A prefix in the bucket of a server on this machine.
+    #[cfg(test)]
+    pub(crate) fn in_test_bucket(endpoint: &str) -> Result<Target> {
+        let name = "s3://bucket/a";
+        let s3::Connection { store, secrets, .. } = s3::Address::parse(name)?.connect(|variable| match variable {
+            "AWS_ENDPOINT_URL" => Some(endpoint.to_owned()),
+            "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" => Some("tester".to_owned()),
+            _ => None,
+        })?;
+        Ok(Target { store, name: name.to_owned(), folder: None, secrets, scratch: std::env::temp_dir() })
+    }
+
     /// Returns the target that 0.3.0 has made for the same name, if there is one.
     async fn or_escaped(self, store: Arc<dyn ObjectStore>) -> Result<Target> {
         let escaped = Target { store, ..self.clone() };

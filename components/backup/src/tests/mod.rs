@@ -3,6 +3,7 @@
 mod bad_disk;
 mod damage;
 mod gaps;
+mod providers;
 
 use std::collections::{BTreeSet, HashMap};
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,0 +1,141 @@
+//! What providers of S3 do, and the real server of the end-to-end tests does not.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+
+use super::*;
+
+#[derive(Default)]
+struct Bucket {
+    objects: BTreeMap<String, Bytes>,
+    /// Number of the next requests that get 503.
+    busy: usize,
+    is_elsewhere: bool,
+    is_locked: bool,
+    has_archived_packs: bool,
+}
+
+impl Bucket {
+    fn answer(&mut self, method: &Method, uri: &Uri, headers: &HeaderMap, body: Bytes) -> Response {
+        let refuse = |status: StatusCode, code| (status, format!("<Error><Code>{code}</Code></Error>")).into_response();
+        if self.busy > 0 {
+            self.busy -= 1;
+            return refuse(StatusCode::SERVICE_UNAVAILABLE, "SlowDown");
+        }
+        if self.is_elsewhere {
+            return (StatusCode::MOVED_PERMANENTLY, [("x-amz-bucket-region", "eu-central-1")]).into_response();
+        }
+        let Some(key) = uri.path().strip_prefix("/bucket/") else {
+            return self.list(pinfold_common::query::Query::parse(uri.query()).get("prefix")).into_response();
+        };
+        let version = [("etag", "\"1\""), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")];
+        match (method.as_str(), self.objects.get(key)) {
+            ("GET", None) => refuse(StatusCode::NOT_FOUND, "NoSuchKey"),
+            ("GET", Some(_)) if self.has_archived_packs && key.ends_with(".car") => {
+                refuse(StatusCode::FORBIDDEN, "InvalidObjectState")
+            }
+            ("GET", Some(data)) => {
+                let Some(range) = headers.get("range") else { return (version, data.clone()).into_response() };
+                let (first, last) = range.to_str().unwrap()["bytes=".len()..].split_once('-').unwrap();
+                let part = data.slice(first.parse::<usize>().unwrap()..=last.parse().unwrap());
+                let range = [("content-range", format!("bytes {first}-{last}/{}", data.len()))];
+                (StatusCode::PARTIAL_CONTENT, version, range, part).into_response()
+            }
+            (_, Some(_)) if self.is_locked => refuse(StatusCode::CONFLICT, "ObjectLockedByBucketPolicy"),
+            ("PUT", _) => {
+                self.objects.insert(key.to_owned(), body);
+                version.into_response()
+            }
+            _ => {
+                self.objects.remove(key);
+                StatusCode::NO_CONTENT.into_response()
+            }
+        }
+    }
+
+    fn list(&self, prefix: &str) -> String {
+        let mut rows = String::new();
+        for (key, data) in self.objects.iter().filter(|(key, _)| key.starts_with(prefix)) {
+            let time = "<LastModified>2026-01-01T00:00:00Z</LastModified>";
+            rows += &format!("<Contents><Key>{key}</Key><Size>{}</Size>{time}</Contents>", data.len());
+        }
+        format!("<ListBucketResult>{rows}</ListBucketResult>")
+    }
+}
+
+async fn start() -> (Arc<Mutex<Bucket>>, Target) {
+    let bucket = Arc::<Mutex<Bucket>>::default();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = Target::in_test_bucket(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+    let served = bucket.clone();
+    let answer = move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
+        std::future::ready(served.lock().unwrap().answer(&method, &uri, &headers, body))
+    };
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
+    target.put("pinfold-backups.json", "{}".into()).await.unwrap();
+    (bucket, target)
+}
+
+#[tokio::test]
+async fn a_busy_server_gets_more_than_ten_attempts() {
+    let (bucket, target) = start().await;
+    bucket.lock().unwrap().busy = 11;
+    target.check_present().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_error_names_the_region_of_the_bucket() {
+    let (bucket, target) = start().await;
+    bucket.lock().unwrap().is_elsewhere = true;
+    let error = target.check_present().await.unwrap_err();
+    assert!(error.message.contains("AWS_REGION=eu-central-1"), "{error}");
+}
+
+#[tokio::test]
+async fn the_marker_of_a_folder_is_no_file() {
+    let (bucket, target) = start().await;
+    bucket.lock().unwrap().objects = BTreeMap::from([("a/".to_owned(), Bytes::new())]);
+    assert!(target.list("").await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn archived_packs_are_neither_called_damaged_nor_uploaded_again() {
+    let (bucket, target) = start().await;
+    let progress = Progress::default();
+    let mut cluster = Cluster::default();
+    cluster.pin(0..4, 1000);
+    cluster.pin(4..8, 1000);
+    let first = push(&target, &cluster, last(1), &progress).await.unwrap();
+    bucket.lock().unwrap().has_archived_packs = true;
+    let error = verify(&target, first.manifest, true, &progress).await.unwrap_err();
+    assert!(error.message.contains("archive storage class"), "{error}");
+
+    // Expiry now wants to rewrite the pack.
+    cluster.pins.pop();
+    assert_eq!(push(&target, &cluster, last(1), &progress).await.unwrap().pruned.unwrap().backups, 1);
+    let third = push(&target, &cluster, last(1), &progress).await.unwrap();
+    assert_eq!(third.uploaded_bytes, 0);
+    bucket.lock().unwrap().has_archived_packs = false;
+    assert!(verify(&target, third.manifest, false, &progress).await.unwrap().is_complete());
+}
+
+#[tokio::test]
+async fn a_locked_bucket_takes_one_backup_after_the_other() {
+    let (bucket, target) = start().await;
+    bucket.lock().unwrap().is_locked = true;
+    let back_up = async |keep| push(&target, &Cluster::default(), last(keep), &Progress::default()).await;
+    let lock = lock::Lock::acquire(&target).await.unwrap();
+    assert!(lock.renew().await.unwrap());
+    assert!(lock.hold(back_up(7)).await.unwrap_err().message.contains("is being changed"));
+    assert!(lock.check().await.is_err());
+    back_up(7).await.unwrap().pruned.unwrap();
+    assert!(back_up(1).await.unwrap().pruned.unwrap_err().message.contains("if the bucket is locked"));
+
+    bucket.lock().unwrap().is_locked = false;
+    back_up(1).await.unwrap().pruned.unwrap();
+    assert!(target.list("locks").await.unwrap().is_empty());
+}
