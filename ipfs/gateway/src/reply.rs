@@ -70,6 +70,15 @@ impl Reply {
         self
     }
 
+    /// Adds to the header `Vary`.
+    pub fn varying_by(self, names: &str) -> Reply {
+        let all = match self.headers.get("vary").and_then(|earlier| earlier.to_str().ok()) {
+            Some(earlier) => format!("{earlier}, {names}"),
+            None => names.to_owned(),
+        };
+        self.with("vary", &all)
+    }
+
     /// The value of the header `ETag`, or an empty string.
     pub fn etag(&self) -> &str {
         self.headers.get(ETAG).and_then(|tag| tag.to_str().ok()).unwrap_or_default()

@@ -130,7 +130,7 @@ async fn dispatch(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
     };
     let mut reply = reply.with("x-ipfs-path", &call.resource.content_path());
     if call.hosting != Hosting::Specification {
-        reply = reply.with("vary", "Accept-Encoding");
+        reply = reply.varying_by("Accept-Encoding");
         // Without the header, browsers would keep a permanent redirect beyond the next version.
         if !reply.has_header("cache-control") {
             reply = call.cached(reply);

@@ -8,12 +8,16 @@ use crate::rule_file::{LineProblem, lines};
 pub const FILE_NAME: &str = "_headers";
 
 /// The headers that a site may set. None of them outlasts the site's cached responses, or affects another host.
-const ALLOWED: [(&str, Scope); 19] = [
+const ALLOWED: &[(&str, Scope)] = &[
     ("cache-control", Scope::Content),
     ("cdn-cache-control", Scope::Content),
     ("expires", Scope::Content),
     ("content-type", Scope::Content),
     ("pragma", Scope::Content),
+    ("content-disposition", Scope::Content),
+    ("content-language", Scope::Content),
+    ("sourcemap", Scope::Content),
+    ("no-vary-search", Scope::Content),
     ("x-content-type-options", Scope::All),
     ("content-security-policy", Scope::All),
     ("content-security-policy-report-only", Scope::All),
@@ -28,6 +32,26 @@ const ALLOWED: [(&str, Scope); 19] = [
     ("cross-origin-resource-policy", Scope::All),
     ("x-frame-options", Scope::All),
     ("referrer-policy", Scope::All),
+    ("cross-origin-embedder-policy-report-only", Scope::All),
+    ("cross-origin-opener-policy-report-only", Scope::All),
+    ("timing-allow-origin", Scope::All),
+    ("permissions-policy", Scope::All),
+    ("feature-policy", Scope::All),
+    ("document-policy", Scope::All),
+    ("reporting-endpoints", Scope::All),
+    ("origin-trial", Scope::All),
+    ("x-xss-protection", Scope::All),
+    ("x-dns-prefetch-control", Scope::All),
+    ("x-download-options", Scope::All),
+    ("x-permitted-cross-domain-policies", Scope::All),
+    ("x-ua-compatible", Scope::All),
+    ("x-robots-tag", Scope::All),
+    ("x-clacks-overhead", Scope::All),
+    ("link", Scope::All),
+    ("onion-location", Scope::All),
+    ("speculation-rules", Scope::All),
+    ("supports-loading-mode", Scope::All),
+    ("vary", Scope::All),
 ];
 
 /// Maximum number of wildcards and placeholders in a file. It limits the time that a request takes.
@@ -107,7 +131,8 @@ impl Headers {
         if value.is_empty() || value.contains(char::is_control) {
             return Err(format!("the value of {:?} is empty, or has a control character", shorten(name)));
         }
-        let Some((name, scope)) = ALLOWED.into_iter().find(|(allowed, _)| name.eq_ignore_ascii_case(allowed)) else {
+        let Some((name, scope)) = ALLOWED.iter().copied().find(|(allowed, _)| name.eq_ignore_ascii_case(allowed))
+        else {
             let why = format!("{} is left out, because a site cannot set this header", shorten(name));
             self.left_out.push(LineProblem { line, why });
             return Ok(());
@@ -227,5 +252,11 @@ mod tests {
         {
             assert_eq!(Headers::parse(text).problems[0].line, line, "{text}");
         }
+    }
+
+    #[test]
+    fn headers_that_affect_only_their_response_are_allowed() {
+        let lines = ["permissions-policy: camera=()", "x-robots-tag: noindex", "content-language: es", "link: </a>"];
+        assert_eq!(headers(&format!("/*\n{}\nX-Accel-Redirect: /a", lines.join("\n")), "/"), lines);
     }
 }
