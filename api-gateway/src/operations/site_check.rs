@@ -39,6 +39,11 @@ impl Operations {
         if findings.is_empty && !request.force {
             findings.faults.push(format!("{EMPTY}; to publish it all the same, add --force"));
         }
+        match findings.exposure {
+            Some(exposure) if request.force => findings.remarks.insert(0, exposure),
+            Some(exposure) => findings.faults.insert(0, format!("{exposure}; remove both, or add --force")),
+            None => {}
+        }
         if !findings.faults.is_empty() {
             let faults = limited(findings.faults, MAX_LISTED_FAULTS).join("; ");
             return Err(Error::rejected(format!("nothing was published: {faults}")));
@@ -58,7 +63,7 @@ impl Operations {
         let mut findings = Findings::default();
         let _ = self.run_check(cid_from_bytes(version)?, serving, WARNING_DEADLINE, &mut findings).await;
 
-        let mut warnings = findings.faults;
+        let mut warnings: Vec<String> = findings.exposure.into_iter().chain(findings.faults).collect();
         if findings.is_empty {
             warnings.push(format!("{EMPTY}, so the site is empty"));
         }

@@ -35,7 +35,8 @@ pub struct Publish {
     /// Store the version and print its address, but do not move the name. `ctl name promote` does that
     #[arg(long)]
     pub preview: bool,
-    /// Publish a folder without files, even if it is a site, or another directory than in the last run
+    /// Publish a folder without files, even if it is a site, or another directory than in the last run. Also publish a
+    /// site whose `_headers` asks for a password
     #[arg(long)]
     pub force: bool,
     /// How to read a file [default: car if its name ends in .car]

@@ -41,6 +41,8 @@ pub struct Findings {
     pub remarks: Vec<String>,
     /// The content has nothing for visitors: at most folders, rules and hidden files.
     pub is_empty: bool,
+    /// Set if the author expects a password to protect the content.
+    pub exposure: Option<String>,
 }
 
 /// Adds to `findings`, which thus has the results so far if a block cannot be read or the time is over.
@@ -137,14 +139,18 @@ impl<S: BlockSource> Check<'_, S> {
 
     async fn headers(&mut self) -> Result<(), ReadError> {
         let name = headers::FILE_NAME;
-        if self.serving == Serving::Plain {
-            if follow(self.source, self.root, &[name.into()]).await?.is_ok() {
-                self.findings.remarks.push(format!("{name} has no effect, because the name is no site"));
-            }
-            return Ok(());
-        }
         let Some(text) = self.rule_file(name).await? else { return Ok(()) };
         let file = Headers::parse(&text);
+        self.findings.exposure = file.password_line.map(|line| {
+            format!(
+                "{name}, line {line}: Basic-Auth protects nothing on IPFS, so everybody can read these pages, and the \
+                 password in this file"
+            )
+        });
+        if self.serving == Serving::Plain {
+            self.findings.remarks.push(format!("{name} has no effect, because the name is no site"));
+            return Ok(());
+        }
         self.findings.faults.extend(file.problems.iter().map(|problem| format!("{name}, {problem}")));
         self.findings.remarks.extend(file.left_out.iter().map(|problem| format!("{name}, {problem}")));
         Ok(())

@@ -47,6 +47,7 @@ const ALLOWED: &[(&str, Scope)] = &[
     ("x-ua-compatible", Scope::All),
     ("x-robots-tag", Scope::All),
     ("x-clacks-overhead", Scope::All),
+    ("server-timing", Scope::All),
     ("link", Scope::All),
     ("onion-location", Scope::All),
     ("speculation-rules", Scope::All),
@@ -79,6 +80,8 @@ pub struct Headers {
     pub problems: Vec<LineProblem>,
     /// The lines that can be read, but have no effect.
     pub left_out: Vec<LineProblem>,
+    /// The first line that asks for a password, which only Netlify obeys.
+    pub password_line: Option<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -125,6 +128,10 @@ impl Headers {
     /// Adds a header to the last rule. A header that is repeated gets all its values.
     fn add_header(&mut self, line: usize, text: &str) -> Result<(), String> {
         let (name, value) = text.split_once(':').ok_or("write a path such as /*, or a header as Name: value")?;
+        if name.trim().eq_ignore_ascii_case("basic-auth") {
+            self.password_line.get_or_insert(line);
+            return Ok(());
+        }
         let rule = self.rules.last_mut().ok_or("a header needs a path above it, such as /*")?;
         let name = name.trim();
         let value = value.trim().replace('\t', " ");

@@ -176,3 +176,14 @@ async fn redirects_give_the_same_results_as_in_kubo() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_that_asks_for_a_password_needs_force() {
+    let cluster = TestCluster::start(1).await;
+    let folder = Folder::with(&[("index.html", "home"), ("_headers", "/*\n  basic-auth: board:hunter2")]);
+    for (force, expected) in [(None, 2), (Some("--force"), 0)] {
+        let arguments = [&["publish", "club", folder.top(), "--site"], force.as_slice()].concat();
+        let (code, _, err) = cluster.run_ctl(0, &arguments).await;
+        assert!(code == expected && err.contains("line 2: Basic-Auth") && !err.contains("hunter2"), "{code} {err}");
+    }
+}
