@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use ipfs_gateway::DenylistRules;
 use ipfs_network::ipns::Record as IpnsRecord;
 use ipfs_network::routers::{Layout, Records, gateway_url};
-use ipfs_site::redirects::{Dialect, Redirects};
+use ipfs_site::redirects::{Dialect, Matching, Redirects};
 use libfuzzer_sys::fuzz_target;
 use libp2p_identity::Keypair;
 use pinfold_common::Cid;
@@ -47,6 +47,6 @@ fuzz_target!(|data: &[u8]| {
         records.filter_map(|record| record.addresses).flatten().for_each(|address| drop(gateway_url(&address)));
     }
     if let Some((path, rules)) = std::str::from_utf8(data).ok().and_then(|text| text.split_once('\n')) {
-        let _ = Redirects::parse(rules, Dialect::Kubo).find(path, Some("a=b"));
+        let _ = Redirects::parse(rules, Dialect::Kubo).find_widely("a", path, Some("a=b"), Matching::Netlify);
     }
 });

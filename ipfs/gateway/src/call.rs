@@ -30,6 +30,8 @@ pub enum Hosting {
 /// A request for content.
 pub struct Call<'a> {
     pub headers: &'a HeaderMap,
+    /// The host that the client has used.
+    pub host: &'a str,
     pub query: Query<'a>,
     pub resource: Resource,
     pub root: Cid,

@@ -89,6 +89,7 @@ pub async fn answer(shared: &Shared, head: &Parts, disconnect: Shutdown) -> Resu
     let blocks = shared.denylist.filter(blocks);
     let call = Call {
         headers: &head.headers,
+        host: self::host(head),
         query: parameters,
         resource,
         root,

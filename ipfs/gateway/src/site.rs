@@ -7,7 +7,7 @@ use bstr::{BString, ByteSlice as _};
 use http::StatusCode;
 use ipfs_site::headers::{self, Headers, Scope};
 use ipfs_site::pages::{NOT_FOUND_PAGE, Page, find_page, follow, segments};
-use ipfs_site::redirects::{self, Action, Dialect, Redirects};
+use ipfs_site::redirects::{self, Action, Dialect, Matching, Redirects};
 use ipfs_site::{RuleFileError, read_rule_file};
 use moka::sync::Cache;
 use pinfold_base::Cid;
@@ -93,7 +93,9 @@ fn with_headers(paths: &[String], mut reply: Reply, rules: Option<&Rules>) -> Re
 }
 
 async fn missing(shared: &Shared, call: &Call<'_>, rules: Option<&Rules>) -> Result<Reply, Failure> {
-    let action = rules.map(|rules| rules.redirects.find(&call.resource.path(), call.raw_query)).transpose();
+    let action = rules
+        .map(|rules| rules.redirects.find_widely(call.host, &call.resource.path(), call.raw_query, Matching::Netlify))
+        .transpose();
     let action = action.map_err(|why| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, format!("_redirects: {why}")))?;
     match action.flatten() {
         Some(Action::Redirect { to, status }) => return redirect(&to, status),

@@ -7,7 +7,7 @@ use bstr::{BString, ByteSlice as _};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
 use ipfs_site::pages::{INDEX, segments};
-use ipfs_site::redirects::{self, Action, Dialect, Redirects};
+use ipfs_site::redirects::{self, Action, Dialect, Matching, Redirects};
 use ipfs_site::{RuleFileError, read_rule_file};
 use ipfs_unixfs::content::{ReadError, Resolved, list, load, read_block, resolve};
 use ipfs_unixfs::path::decode_value;
@@ -267,7 +267,9 @@ async fn read_redirects(call: &Call<'_>) -> Result<Option<Redirects>, Failure> {
 /// Applies the rules of the website to a path that does not exist. Returns `None` if no rule matches.
 async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Reply>, Failure> {
     let Some(rules) = read_redirects(call).await? else { return Ok(None) };
-    let reply = match rules.find(&call.resource.path(), call.raw_query).map_err(unreadable_redirects)? {
+    let matching = if call.hosting == Hosting::Specification { Matching::Exact } else { Matching::EmptySplat };
+    let action = rules.find_widely(call.host, &call.resource.path(), call.raw_query, matching);
+    let reply = match action.map_err(unreadable_redirects)? {
         None => return Ok(None),
         Some(Action::Redirect { to, status }) => redirect(&to, status)?,
         Some(Action::Serve { path, status }) => {

@@ -117,7 +117,7 @@ impl<S: BlockSource> Check<'_, S> {
             if let Some(why) = self.fault_of_target(rule).await? {
                 self.findings.faults.push(describe(&LineProblem { line, why }));
             }
-            if let Some(why) = remark_on_pattern(rule) {
+            if let Some(why) = remark_on_pattern(rule, self.serving) {
                 self.findings.remarks.push(describe(&LineProblem { line, why }));
             }
         }
@@ -236,12 +236,13 @@ fn entries_of<S: BlockSource>(
 }
 
 /// Finds patterns that mean something else on Netlify.
-fn remark_on_pattern(rule: &Rule) -> Option<String> {
+fn remark_on_pattern(rule: &Rule, serving: Serving) -> Option<String> {
+    let is_plain = serving == Serving::Plain;
     rule.from.iter().find_map(|segment| match segment {
-        Segment::Text(text) if text.ends_with('*') => {
+        Segment::Text(text) if is_plain && text.ends_with('*') => {
             Some(format!("the asterisk in {:?} is an ordinary character; a wildcard follows a slash", shorten(text)))
         }
-        Segment::Text(text) if text.contains(['%', '?']) => {
+        Segment::Text(text) if text.contains('?') || (is_plain && text.contains('%')) => {
             Some(format!("{:?} is compared with a path that has neither escapes nor a query", shorten(text)))
         }
         Segment::Text(_) | Segment::Placeholder(_) | Segment::Splat => None,

@@ -1,9 +1,9 @@
 //! The file `_redirects` of a website: rules for paths that do not exist. Paths match, and placeholders are replaced, as
-//! in Kubo. This module does no I/O.
+//! in Kubo. For the names of the cluster, wider matches can replace a 404. This module does no I/O.
 
 use std::collections::HashMap;
 
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use pinfold_base::ids::shorten;
 
 use crate::rule_file::{LineProblem, lines};
@@ -12,6 +12,8 @@ pub const FILE_NAME: &str = "_redirects";
 /// Maximum length of a target. Without this limit, a rule that repeats a placeholder could fill the memory.
 const MAX_TARGET_BYTES: usize = 16 * 1024;
 const SPLAT: &str = "splat";
+/// A wider match is left out if the rules lead from it through more redirects.
+const MAX_REDIRECTS: usize = 8;
 /// Characters that would change the meaning of the URL into which a value is put. Browsers read `/\host` as `//host`.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'?').add(b'\\');
 
@@ -22,6 +24,16 @@ pub enum Dialect {
     Specification,
     /// The last value of a placeholder counts. The target gets both values of a parameter.
     Kubo,
+}
+
+/// Which paths a rule matches. Each variant includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Matching {
+    Exact,
+    /// `/news/*` matches `/news`.
+    EmptySplat,
+    /// A rule can have escapes, and `/news*` matches `/newsletter`.
+    Netlify,
 }
 
 /// What to do with a path that does not exist.
@@ -71,14 +83,77 @@ impl Redirects {
 
     /// Returns the action of the first rule that matches `path`, which is unescaped.
     pub fn find(&self, path: &str, query: Option<&str>) -> Result<Option<Action>, String> {
+        self.first(path, query, Matching::Exact)
+    }
+
+    /// Like [`Redirects::find`], but a wider match replaces a 404. `host` is that of the request.
+    pub fn find_widely(
+        &self,
+        host: &str,
+        path: &str,
+        query: Option<&str>,
+        matching: Matching,
+    ) -> Result<Option<Action>, String> {
+        let exact = self.find(path, query)?;
+        if !is_not_found(exact.as_ref()) {
+            return Ok(exact);
+        }
+        Ok(match self.first(path, query, matching) {
+            Ok(Some(Action::Redirect { to, .. })) if self.loops(host, path, to.clone(), matching) => exact,
+            Ok(wider) => wider,
+            Err(_) => exact,
+        })
+    }
+
+    fn first(&self, path: &str, query: Option<&str>, matching: Matching) -> Result<Option<Action>, String> {
         let path: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
         for rule in &self.rules {
-            if let Some(values) = rule.values(&path) {
+            if let Some(values) = rule.values(&path, matching) {
                 return rule.action(values, query, self.dialect).map(Some);
             }
         }
         Ok(None)
     }
+
+    /// Whether the rules lead from `target` back to `start`, or to no end.
+    fn loops(&self, host: &str, start: &str, mut target: String, matching: Matching) -> bool {
+        let mut previous = None;
+        for _ in 0..MAX_REDIRECTS {
+            let Some(path) = path_on(host, &target) else { return false };
+            if path == start.trim_end_matches('/') {
+                return true;
+            }
+            // With `/docs/* /docs/start`, the target is a page, to which no rule applies.
+            if previous.as_ref() == Some(&path) {
+                return false;
+            }
+            let mut next = self.find(&path, None).unwrap_or_default();
+            if is_not_found(next.as_ref()) {
+                next = self.first(&path, None, matching).unwrap_or_default();
+            }
+            let Some(Action::Redirect { to, .. }) = next else { return false };
+            target = to;
+            previous = Some(path);
+        }
+        true
+    }
+}
+
+fn is_not_found(action: Option<&Action>) -> bool {
+    matches!(action, None | Some(Action::Serve { status: 404, .. }))
+}
+
+/// The unescaped path of a target, without a final slash. `None` if the target is on another host.
+fn path_on(host: &str, target: &str) -> Option<String> {
+    let mut path = target.split(['?', '#']).next()?;
+    if let Some((_, rest)) = path.split_once("//") {
+        let (authority, below) = rest.split_once('/').unwrap_or((rest, ""));
+        if !authority.split(':').next()?.eq_ignore_ascii_case(host.split(':').next()?) {
+            return None;
+        }
+        path = below;
+    }
+    Some(clean(&percent_decode_str(path).decode_utf8_lossy()).trim_end_matches('/').to_owned())
 }
 
 fn parse_status(text: &str) -> Result<u16, String> {
@@ -150,14 +225,27 @@ impl Rule {
     }
 
     /// Returns the values of the placeholders, or `None` if the rule does not match the path.
-    fn values(&self, path: &[&str]) -> Option<HashMap<&str, String>> {
+    fn values(&self, path: &[&str], matching: Matching) -> Option<HashMap<&str, String>> {
         let mut values: HashMap<&str, String> = HashMap::new();
         let mut splat = String::new();
         let mut rest = path;
         for segment in &self.from {
+            if rest.is_empty() && *segment == Segment::Splat && matching != Matching::Exact {
+                break;
+            }
             let (first, others) = rest.split_first()?;
             match segment {
                 Segment::Text(text) if text == first => rest = others,
+                Segment::Text(text) if matching == Matching::Netlify => match text.strip_suffix('*') {
+                    Some(start) => {
+                        let start = percent_decode_str(start).decode_utf8_lossy();
+                        let end = first.strip_prefix(start.as_ref())?;
+                        splat = [&[end], others].concat().join("/");
+                        rest = &[];
+                    }
+                    None if percent_decode_str(text).eq(first.bytes()) => rest = others,
+                    None => return None,
+                },
                 Segment::Text(_) => return None,
                 Segment::Placeholder(name) => {
                     values.insert(name, (*first).to_owned());
@@ -308,5 +396,33 @@ mod tests {
             assert!(problems[0].to_string().starts_with("line 2: "), "{bad}");
         }
         assert!(find("/a http://b 200", "/a", None).unwrap_err().contains("needs a redirect"));
+    }
+
+    fn widely(file: &str, path: &str, matching: Matching) -> Option<Action> {
+        Redirects::parse(file, Dialect::Kubo).find_widely("own.example:8080", path, None, matching).unwrap()
+    }
+
+    #[test]
+    fn wider_matches_replace_only_a_404() {
+        for (rule, path, to, is_for_all_names) in [
+            ("/news/* /blog/:splat", "/news", "/blog/", true),
+            ("/docs/* /docs/start", "/docs", "/docs/start", true),
+            ("/* https://other.example/:splat", "/", "https://other.example/", true),
+            ("/caf%C3%A9/a%20b /c", "/café/a b", "/c", false),
+            ("/old-* /new/:splat", "/old-a/b", "/new/a/b", false),
+        ] {
+            let moved = Some(redirect(to, 301));
+            assert_eq!(widely(rule, path, Matching::Exact), None);
+            assert_eq!(widely(rule, path, Matching::EmptySplat).is_some(), is_for_all_names, "{rule}");
+            assert_eq!(widely(&format!("{rule}\n/* /404.html 404"), path, Matching::Netlify), moved, "{rule}");
+        }
+        assert_eq!(widely("/news/* /a\n/news /b", "/news", Matching::Netlify), Some(redirect("/b", 301)));
+    }
+
+    #[test]
+    fn a_wider_match_never_redirects_to_itself() {
+        for rules in ["/a/* /a/", "/a/* /a?b#c", "/a* https://OWN.example/%61", "/a/* /b\n/b /a", "/a* /ab:splat"] {
+            assert_eq!(widely(rules, "/a", Matching::Netlify), None, "{rules}");
+        }
     }
 }
