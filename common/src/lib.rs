@@ -15,5 +15,5 @@ pub mod telemetry;
 pub use pinfold_base::{Cid, Code, Error, PeerId, Result, VERSION};
 pub use pinfold_base::{
     address, backoff, byte_rate, content_address, disk, domain, error, files, http_client, idle, ids, key_set, memory,
-    pace, query, server_address, shutdown, size, tasks, text, time,
+    pace, query, server_address, shutdown, size, streamed, tasks, text, time,
 };

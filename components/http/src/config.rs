@@ -1,6 +1,7 @@
 //! Configuration of a public port, from a section such as `api.restapi`.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use http::{HeaderName, HeaderValue};
@@ -12,6 +13,7 @@ use pinfold_common::{Error, Result};
 
 use super::connections::ConnectionLimits;
 use super::cors::Cors;
+use super::proxies::headers::TrustedProxies;
 
 /// Smallest and largest value of the setting `max_header_bytes`. The smallest one is the same as in IPFS Cluster.
 const MIN_HEADER_BYTES: u64 = 4096;
@@ -42,6 +44,9 @@ pub struct HttpConfig {
     /// Headers that are added to every response.
     pub headers: Vec<(HeaderName, HeaderValue)>,
     pub cors: Cors,
+    pub proxies: TrustedProxies,
+    /// The folder for temporary files.
+    pub scratch: PathBuf,
 }
 
 impl HttpConfig {
@@ -83,6 +88,8 @@ impl HttpConfig {
             },
             headers: headers(file, section)?,
             cors: Cors::default(),
+            proxies: TrustedProxies::from_file(file)?,
+            scratch: file.folder().to_owned(),
         })
     }
 

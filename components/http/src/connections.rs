@@ -6,10 +6,13 @@
 //!
 //! An HTTP/2 connection can have many requests at the same time. The same limits therefore apply to the number of
 //! running requests, but one request per connection is always allowed.
+//!
+//! A trusted proxy may use all connections. The limit for one client then applies to the requests of each client behind it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use pinfold_common::address::client_network;
@@ -19,7 +22,7 @@ use pinfold_common::shutdown::Shutdown;
 pub struct ConnectionLimits {
     /// Maximum number of connections of a port.
     pub total: usize,
-    /// Maximum number of connections from one client. The default is enough for a reverse proxy.
+    /// Maximum number of connections from one client.
     pub per_client: usize,
     /// Maximum number of additional connections that serve only health checks.
     pub health_checks: usize,
@@ -59,9 +62,24 @@ impl Connections {
     /// Registers a new connection. `close` is triggered if the connection must make room for another one. Returns
     /// `None` if the port accepts no more connections, not even for health checks.
     pub fn open(&self, client: IpAddr, close: &Shutdown) -> Option<Connection> {
+        self.open_as(Sender::Client(client_network(client)), close)
+    }
+
+    /// Like [`Connections::open`], for a trusted proxy.
+    pub fn open_for_proxy(&self, close: &Shutdown) -> Option<Connection> {
+        self.open_as(Sender::Proxy, close)
+    }
+
+    fn open_as(&self, sender: Sender, close: &Shutdown) -> Option<Connection> {
         [Purpose::AnyRequest, Purpose::HealthChecks].into_iter().find_map(|purpose| {
-            let id = self.table(purpose).lock().open(client_network(client), close)?;
-            Some(Connection { connections: self.clone(), purpose, close: close.clone(), id })
+            let id = self.table(purpose).lock().open(sender, close)?;
+            Some(Connection {
+                connections: self.clone(),
+                purpose,
+                close: close.clone(),
+                needs_reset: Arc::default(),
+                id,
+            })
         })
     }
 
@@ -85,6 +103,8 @@ pub struct Connection {
     pub purpose: Purpose,
     /// Trigger this signal to close the connection.
     pub close: Shutdown,
+    /// Set this if only the end of the connection marks the end of a response.
+    pub needs_reset: Arc<AtomicBool>,
     id: u64,
 }
 
@@ -92,7 +112,7 @@ impl Connection {
     /// Marks the connection as busy until the returned value is dropped.
     pub fn begin_request(self: &Arc<Connection>) -> Result<RunningRequest, Refused> {
         self.connections.table(self.purpose).lock().begin_request(self.id)?;
-        Ok(RunningRequest(self.clone()))
+        Ok(RunningRequest { connection: self.clone(), forwarded_for: None })
     }
 }
 
@@ -111,12 +131,39 @@ pub enum Refused {
 }
 
 #[derive(Debug)]
-pub struct RunningRequest(Arc<Connection>);
+pub struct RunningRequest {
+    connection: Arc<Connection>,
+    forwarded_for: Option<IpAddr>,
+}
+
+impl RunningRequest {
+    /// Counts the request for a client behind a trusted proxy.
+    pub fn count_for(mut self, client: IpAddr) -> Result<RunningRequest, Refused> {
+        let network = client_network(client);
+        self.table().lock().begin_forwarded(network)?;
+        self.forwarded_for = Some(network);
+        Ok(self)
+    }
+
+    fn table(&self) -> &Mutex<Table> {
+        self.connection.connections.table(self.connection.purpose)
+    }
+}
 
 impl Drop for RunningRequest {
     fn drop(&mut self) {
-        self.0.connections.table(self.0.purpose).lock().end_request(self.0.id);
+        let mut table = self.table().lock();
+        table.end_request(self.connection.id);
+        if let Some(client) = self.forwarded_for {
+            table.end_forwarded(client);
+        }
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Sender {
+    Client(IpAddr),
+    Proxy,
 }
 
 #[derive(Debug)]
@@ -126,7 +173,9 @@ struct Table {
     connections: HashMap<u64, Entry>,
     /// Idle connections. Those that have been idle for the longest time come first.
     idle: BTreeMap<u64, u64>,
-    clients: HashMap<IpAddr, ClientCounts>,
+    clients: HashMap<Sender, ClientCounts>,
+    /// Number of running requests of each client behind a trusted proxy.
+    forwarded: HashMap<IpAddr, usize>,
     running_requests: usize,
     /// The last number that was used as a connection ID or as a key of `idle`.
     last_number: u64,
@@ -134,7 +183,7 @@ struct Table {
 
 #[derive(Debug)]
 struct Entry {
-    client: IpAddr,
+    client: Sender,
     running_requests: usize,
     /// The key in `idle`. Only valid while no request is running.
     idle_key: u64,
@@ -156,14 +205,15 @@ impl Table {
             connections: HashMap::new(),
             idle: BTreeMap::new(),
             clients: HashMap::new(),
+            forwarded: HashMap::new(),
             running_requests: 0,
             last_number: 0,
         }
     }
 
-    fn open(&mut self, client: IpAddr, close: &Shutdown) -> Option<u64> {
+    fn open(&mut self, client: Sender, close: &Shutdown) -> Option<u64> {
         let from_client = self.clients.get(&client).map_or(0, |counts| counts.open);
-        if from_client >= self.max_per_client {
+        if client != Sender::Proxy && from_client >= self.max_per_client {
             self.close_idle(Some(client))?;
         } else if self.connections.len() >= self.max_connections {
             self.close_idle(None)?;
@@ -177,7 +227,7 @@ impl Table {
 
     /// Closes the connection that has been idle for the longest time. If `client` is set, considers only the
     /// connections of this client. Returns `None` if no connection is idle.
-    fn close_idle(&mut self, client: Option<IpAddr>) -> Option<()> {
+    fn close_idle(&mut self, client: Option<Sender>) -> Option<()> {
         let id = match client {
             None => *self.idle.values().next()?,
             Some(client) if self.clients.get(&client)?.idle == 0 => return None,
@@ -191,7 +241,8 @@ impl Table {
     fn begin_request(&mut self, id: u64) -> Result<(), Refused> {
         let entry = self.connections.get_mut(&id).ok_or(Refused::Closed)?;
         let counts = self.clients.entry(entry.client).or_default();
-        let is_full = self.running_requests >= self.max_connections || counts.running_requests >= self.max_per_client;
+        let is_client_full = entry.client != Sender::Proxy && counts.running_requests >= self.max_per_client;
+        let is_full = self.running_requests >= self.max_connections || is_client_full;
         if entry.running_requests > 0 && is_full {
             return Err(Refused::TooManyRequests);
         }
@@ -213,6 +264,23 @@ impl Table {
         self.clients.entry(entry.client).or_default().running_requests -= 1;
         if entry.running_requests == 0 {
             self.set_idle(id);
+        }
+    }
+
+    fn begin_forwarded(&mut self, client: IpAddr) -> Result<(), Refused> {
+        let running = self.forwarded.entry(client).or_default();
+        if *running >= self.max_per_client {
+            return Err(Refused::TooManyRequests);
+        }
+        *running += 1;
+        Ok(())
+    }
+
+    fn end_forwarded(&mut self, client: IpAddr) {
+        let Some(running) = self.forwarded.get_mut(&client) else { return };
+        *running -= 1;
+        if *running == 0 {
+            self.forwarded.remove(&client);
         }
     }
 
@@ -239,7 +307,7 @@ impl Table {
         self.idle.insert(key, id);
     }
 
-    fn unset_idle(&mut self, client: IpAddr, key: u64) {
+    fn unset_idle(&mut self, client: Sender, key: u64) {
         self.idle.remove(&key);
         self.clients.entry(client).or_default().idle -= 1;
     }
@@ -325,5 +393,18 @@ mod tests {
         other.begin_request().unwrap();
         drop((one_each, first, second, other));
         assert_eq!(connections.table(Purpose::AnyRequest).lock().running_requests, 0);
+    }
+
+    #[test]
+    fn behind_a_trusted_proxy_each_client_has_its_own_limit() {
+        let connections = Connections::new(ConnectionLimits { total: 9, per_client: 1, health_checks: 0 });
+        let begin = |last: u8| {
+            let connection = Arc::new(connections.open_for_proxy(&Shutdown::new()).unwrap());
+            connection.begin_request().unwrap().count_for([192, 0, 2, last].into())
+        };
+        let running = [begin(1).unwrap(), begin(2).unwrap()];
+        assert_eq!(begin(1).unwrap_err(), Refused::TooManyRequests);
+        drop(running);
+        assert!(begin(1).is_ok());
     }
 }

@@ -11,6 +11,7 @@ mod connections;
 mod cors;
 pub mod framing;
 mod metrics;
+mod proxies;
 mod request_body;
 mod server;
 
@@ -20,6 +21,8 @@ pub use config::HttpConfig;
 pub use connections::ConnectionLimits;
 pub use cors::Cors;
 pub use metrics::serve_metrics;
+pub use proxies::headers::{Forwarded, TrustedProxies};
+pub use proxies::spool::Spools;
 pub use server::{
     ClientAddress, CloseConnection, Handler, LocalUser, bind, check_files, is_grpc, is_grpc_web, serve, serve_local,
 };

@@ -13,7 +13,7 @@ use pinfold_common::{Result, VERSION, telemetry};
 use tokio::net::TcpListener;
 
 use super::browser::may_be_rebound;
-use super::{ConnectionLimits, Cors, Handler, HttpConfig, serve};
+use super::{ConnectionLimits, Cors, Handler, HttpConfig, TrustedProxies, serve};
 
 /// Few programs read metrics, and each of them needs one connection.
 const CONNECTIONS: ConnectionLimits = ConnectionLimits { total: 64, per_client: 16, health_checks: 0 };
@@ -46,6 +46,8 @@ fn port() -> HttpConfig {
         log_file: None,
         headers: Vec::new(),
         cors: Cors::default(),
+        proxies: TrustedProxies::default(),
+        scratch: std::env::temp_dir(),
     }
 }
 

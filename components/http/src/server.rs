@@ -1,6 +1,7 @@
 //! Accepts connections of public clients and passes their requests to a [`Handler`]. Supports HTTP/1 and HTTP/2 on the
 //! same port, with or without TLS.
 
+mod deadline;
 mod local;
 mod plain_http;
 
@@ -9,15 +10,15 @@ use std::future::{Future, pending};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::body::Body;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use futures::future::join_all;
 use http::header::CONTENT_TYPE;
 use http::{Extensions, HeaderValue, Request, Response, StatusCode, Version};
-use http_body::{Body as _, Frame, SizeHint};
+use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -30,11 +31,12 @@ use pinfold_common::security::acme::CHALLENGE_PROTOCOL;
 use pinfold_common::shutdown::Shutdown;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::task::TaskTracker;
 
+use self::deadline::body_with_deadline;
 use self::plain_http::RedirectToHttps;
 use super::HttpConfig;
 use super::access_log::{Access, AccessLog};
@@ -42,6 +44,10 @@ use super::activity::{Activity, ResponseBody, Unused};
 use super::certificate::acceptor;
 use super::client_stream::{ClientStream, TE_TRAILERS};
 use super::connections::{Connection, Connections, Purpose, Refused};
+use super::proxies::headers::{Forwarded, TrustedProxies};
+use super::proxies::holding::{answer_after_request, forbid_buffering};
+use super::proxies::reset::Socket;
+use super::proxies::spool::Spools;
 use super::request_body::RequestBody;
 
 /// Pause after a failed `accept`, which usually means that no file descriptors are left.
@@ -101,7 +107,14 @@ pub async fn serve<H: Handler>(
     let open_log = |file| AccessLog::open(config.section, file, shutdown.clone());
     let (log, log_writer) = config.log_file.as_ref().map(open_log).transpose()?.unzip();
 
-    let port = Port { handler, limits: Limits::of(config), log, connections: Connections::new(config.connections) };
+    let port = Port {
+        handler,
+        limits: Limits::of(config),
+        log,
+        connections: Connections::new(config.connections),
+        proxies: config.proxies.clone(),
+        spools: Spools::new(&config.scratch),
+    };
 
     let mut accepting = Vec::new();
     for listener in listeners {
@@ -153,6 +166,8 @@ struct Port<H> {
     limits: Limits,
     log: Option<AccessLog>,
     connections: Connections,
+    proxies: TrustedProxies,
+    spools: Spools,
 }
 
 /// Whether the request is a gRPC call. gRPC needs HTTP/2, except for gRPC-Web, which web pages can use over HTTP/1.1.
@@ -168,21 +183,35 @@ pub fn is_grpc_web<B>(request: &Request<B>) -> bool {
 }
 
 impl<H: Handler> Port<H> {
+    async fn handle(self, mut request: Request<Body>) -> Response<Body> {
+        // A proxy that passes gRPC also passes both directions at the same time.
+        let is_duplex = is_grpc(&request) && !is_grpc_web(&request);
+        if is_duplex || request.extensions().get::<Forwarded>().is_none() || request.body().is_end_stream() {
+            return self.handler.handle(request).await;
+        }
+        request.extensions_mut().insert(self.spools.clone());
+        let (head, body) = request.into_parts();
+        let handle = |body| self.handler.handle(Request::from_parts(head, body));
+        let answered = Box::pin(answer_after_request(body, &self.spools, handle)).await;
+        answered.unwrap_or_else(|error| overloaded(&error.message))
+    }
+
     /// Passes a request to the handler. The configured timeouts and the access log apply only to REST requests, because
     /// gRPC streams may run for any length of time.
     async fn answer(self, request: Request<Incoming>, client: SocketAddr) -> Response<Body> {
         let request = request.map(|body| RequestBody::new(body, self.limits.stall));
         if is_grpc(&request) {
-            return self.handler.handle(sent_by(client, request.map(Body::new))).await;
+            return self.handle(sent_by(client, request.map(Body::new))).await;
         }
 
-        let log = self.log.map(|log| (log, request.method().clone(), request.uri().clone(), request.version()));
+        let log = self.log.clone().map(|log| (log, request.method().clone(), request.uri().clone(), request.version()));
         let request = request.map(|body| match self.limits.read {
             Duration::ZERO => Body::new(body),
             limit => body_with_deadline(body, Instant::now() + limit),
         });
-        let answering = self.handler.handle(sent_by(client, request));
-        let answer = match self.limits.write {
+        let write_limit = self.limits.write;
+        let answering = self.handle(sent_by(client, request));
+        let answer = match write_limit {
             Duration::ZERO => answering.await,
             limit => {
                 let deadline = Instant::now() + limit;
@@ -206,7 +235,7 @@ impl<H: Handler> Port<H> {
     }
 }
 
-/// The address of the client. Handlers find it in the extensions of each request.
+/// The address of the client, also behind a trusted proxy. Handlers find it in the extensions of each request.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientAddress(pub IpAddr);
 
@@ -226,51 +255,6 @@ fn sent_by(client: SocketAddr, mut request: Request<Body>) -> Request<Body> {
     request
 }
 
-/// A body that fails at a deadline. The failure closes the connection.
-struct BodyWithDeadline<B> {
-    body: B,
-    deadline: Pin<Box<Sleep>>,
-}
-
-fn body_with_deadline<B>(body: B, deadline: Instant) -> Body
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: std::error::Error + Send + Sync + 'static,
-{
-    Body::new(BodyWithDeadline { body, deadline: Box::pin(sleep_until(deadline)) })
-}
-
-impl<B> http_body::Body for BodyWithDeadline<B>
-where
-    B: http_body::Body<Data = Bytes> + Unpin,
-    B::Error: std::error::Error + Send + Sync + 'static,
-{
-    type Data = Bytes;
-    type Error = std::io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, std::io::Error>>> {
-        let is_over = self.deadline.as_mut().poll(context).is_ready();
-        match Pin::new(&mut self.body).poll_frame(context) {
-            Poll::Ready(None) => Poll::Ready(None),
-            // Fail even if more data is ready. Otherwise, the deadline would have no effect on clients that read
-            // slowly.
-            _ if is_over => Poll::Ready(Some(Err(std::io::ErrorKind::TimedOut.into()))),
-            frame => frame.map_err(std::io::Error::other),
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
 /// The response to a request that exceeds a limit.
 fn overloaded(message: &str) -> Response<Body> {
     let error = ErrorJson { code: 503, message: format!("{message}; try again later") };
@@ -286,7 +270,11 @@ async fn accept_all<H: Handler>(listener: TcpListener, tls: Option<TlsAcceptor>,
     let closing = Shutdown::new();
     while let Some((socket, client)) = shutdown.race(accept(&listener, &port.connections)).await {
         let close = closing.child();
-        let connection = port.connections.open(client.ip(), &close);
+        let connection = if port.proxies.contains(client.ip()) {
+            port.connections.open_for_proxy(&close)
+        } else {
+            port.connections.open(client.ip(), &close)
+        };
         if connection.as_ref().is_none_or(|connection| connection.purpose == Purpose::HealthChecks) {
             tracing::debug!(%client, "all connections are in use");
             metrics::counter!("pinfold_gateway_connections_refused_total").increment(1);
@@ -339,6 +327,7 @@ async fn serve_socket<H: Handler>(
     if let Err(error) = socket.set_nodelay(true) {
         tracing::debug!(%error, %client, "cannot set TCP_NODELAY");
     }
+    let socket = Socket::new(socket, connection.needs_reset.clone());
     match tls {
         // Box the future of each case. Otherwise, every connection would reserve memory for the largest one.
         None => Box::pin(serve_stream(socket, client, port, connection, shutdown)).await,
@@ -347,8 +336,8 @@ async fn serve_socket<H: Handler>(
             Ok(Ok(Opened::Tls(stream))) if stream.get_ref().1.alpn_protocol() == Some(CHALLENGE_PROTOCOL) => {}
             Ok(Ok(Opened::Tls(stream))) => Box::pin(serve_stream(*stream, client, port, connection, shutdown)).await,
             Ok(Ok(Opened::Plain(socket))) => {
-                let Port { limits, log, connections, .. } = port;
-                let port = Port { handler: RedirectToHttps, limits, log, connections };
+                let Port { limits, log, connections, proxies, spools, .. } = port;
+                let port = Port { handler: RedirectToHttps, limits, log, connections, proxies, spools };
                 Box::pin(serve_stream(socket, client, port, connection, shutdown)).await;
             }
             Ok(Err(error)) => tracing::debug!(%error, %client, "TLS handshake failed"),
@@ -359,13 +348,13 @@ async fn serve_socket<H: Handler>(
 
 /// A new connection to a port with TLS.
 enum Opened {
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<Socket>>),
     /// The client is a browser that speaks plain HTTP.
-    Plain(TcpStream),
+    Plain(Socket),
 }
 
-async fn open(socket: TcpStream, acceptor: &TlsAcceptor) -> std::io::Result<Opened> {
-    if plain_http::is_used_by(&socket).await {
+async fn open(socket: Socket, acceptor: &TlsAcceptor) -> std::io::Result<Opened> {
+    if plain_http::is_used_by(&socket.tcp).await {
         return Ok(Opened::Plain(socket));
     }
     acceptor.accept(socket).await.map(|stream| Opened::Tls(Box::new(stream)))
@@ -389,31 +378,10 @@ async fn serve_stream<S, H>(
     let purpose = connection.purpose;
     let activity = Arc::<Activity>::default();
     let shared_activity = activity.clone();
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        let port = port.clone();
-        let connection = connection.clone();
-        let activity = shared_activity.clone();
-        request.extensions_mut().insert(CloseConnection(connection.close.clone()));
-        // Box the future. Otherwise, idle connections would reserve memory for a running request.
-        Box::pin(async move {
-            let running = match connection.begin_request() {
-                Ok(running) => running,
-                // The connection is being closed, which also cancels this task.
-                Err(Refused::Closed) => return pending().await,
-                Err(Refused::TooManyRequests) => {
-                    let answer = overloaded("too many requests are running");
-                    return Ok(answer.map(|body| ResponseBody::new(body, activity.begin(None))));
-                }
-            };
-            let exchange = activity.begin(Some(running));
-            let answer = match connection.purpose {
-                Purpose::HealthChecks if !H::is_health_check(&request) => overloaded("all connections are in use"),
-                Purpose::HealthChecks | Purpose::AnyRequest => port.answer(request, client).await,
-            };
-            Ok::<_, Infallible>(answer.map(|body| ResponseBody::new(body, exchange)))
-        })
+    // Box the future. Otherwise, idle connections would reserve memory for a running request.
+    let service = service_fn(move |request| {
+        Box::pin(serve_request(request, client, port.clone(), connection.clone(), shared_activity.clone()))
     });
-
     let result = if is_http2 {
         let io = TokioIo::new(ClientStream::http2(socket, received, limits.stall));
         let builder = http2_builder(limits);
@@ -437,6 +405,45 @@ async fn serve_stream<S, H>(
     if let Err(error) = result {
         tracing::debug!(%error, %client, "connection failed");
     }
+}
+
+async fn serve_request<H: Handler>(
+    mut request: Request<Incoming>,
+    mut client: SocketAddr,
+    port: Port<H>,
+    connection: Arc<Connection>,
+    activity: Arc<Activity>,
+) -> Result<Response<ResponseBody>, Infallible> {
+    request.extensions_mut().insert(CloseConnection(connection.close.clone()));
+    let mut begun = connection.begin_request();
+    let forwarded = port.proxies.examine(&mut request, client.ip());
+    if let Some(forwarded) = forwarded {
+        request.extensions_mut().insert(forwarded);
+        client.set_ip(forwarded.client);
+        if port.proxies.contains(forwarded.proxy) {
+            begun = begun.and_then(|running| running.count_for(forwarded.client));
+        }
+    }
+    let running = match begun {
+        Ok(running) => running,
+        // The connection is being closed, which also cancels this task.
+        Err(Refused::Closed) => return pending().await,
+        Err(Refused::TooManyRequests) => {
+            let answer = overloaded("too many requests are running");
+            return Ok(answer.map(|body| ResponseBody::new(body, activity.begin(None))));
+        }
+    };
+    let exchange = activity.begin(Some(running));
+    let version = request.version();
+    let mut answer = match connection.purpose {
+        Purpose::HealthChecks if !H::is_health_check(&request) => overloaded("all connections are in use"),
+        Purpose::HealthChecks | Purpose::AnyRequest => port.answer(request, client).await,
+    };
+    forbid_buffering(&mut answer, forwarded.is_some());
+    if version == Version::HTTP_10 && answer.body().size_hint().exact().is_none() {
+        connection.needs_reset.store(true, Ordering::Relaxed);
+    }
+    Ok(answer.map(|body| ResponseBody::new(body, exchange)))
 }
 
 fn http2_builder(limits: Limits) -> http2::Builder<TokioExecutor> {

@@ -259,6 +259,9 @@ pub const KEYS: &[Key] = keys! {
     "api.allow_insecure_listen", Bool, "false", Hidden;
     /// Host names under which browsers may use an API without credentials, besides `localhost` and IP addresses.
     "api.allowed_hosts", Texts, "[]", Hidden;
+    /// Addresses or networks of the [reverse proxies](../guides/proxies.md) whose headers `X-Forwarded-…` count, on all
+    /// public ports. Examples: `127.0.0.1`, `10.42.0.0/16`.
+    "api.trusted_proxies", Texts, "[]", Hidden;
 
     /// Listen addresses.
     "api.restapi.http_listen_multiaddress", Multiaddrs, "\"/ip4/127.0.0.1/tcp/9094\"", Shown;

@@ -9,7 +9,9 @@ use pinfold_common::shutdown::Shutdown;
 use tokio::net::UnixListener;
 use tokio_util::task::TaskTracker;
 
-use super::{ACCEPT_PAUSE, Connections, Handler, HttpConfig, Limits, Port, drain, serve_stream};
+use super::{
+    ACCEPT_PAUSE, Connections, Handler, HttpConfig, Limits, Port, Spools, TrustedProxies, drain, serve_stream,
+};
 
 const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -35,6 +37,7 @@ impl<H: Handler> Handler for WithUser<H> {
 /// the port is overloaded.
 pub async fn serve_local<H: Handler>(config: &HttpConfig, listener: UnixListener, handler: H, shutdown: Shutdown) {
     let connections = Connections::new(config.connections);
+    let spools = Spools::new(&config.scratch);
     let tasks = TaskTracker::new();
     let closing = Shutdown::new();
     while let Some(accepted) = shutdown.race(listener.accept()).await {
@@ -49,7 +52,14 @@ pub async fn serve_local<H: Handler>(config: &HttpConfig, listener: UnixListener
         let close = closing.child();
         let Some(connection) = connections.open(CLIENT.ip(), &close) else { continue };
         let handler = WithUser(handler.clone(), user);
-        let port = Port { handler, limits: Limits::of(config), log: None, connections: connections.clone() };
+        let port = Port {
+            handler,
+            limits: Limits::of(config),
+            log: None,
+            connections: connections.clone(),
+            proxies: TrustedProxies::default(),
+            spools: spools.clone(),
+        };
         let shutdown = shutdown.clone();
         tasks.spawn(async move {
             close.race(serve_stream(socket, CLIENT, port, Arc::new(connection), shutdown)).await;

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use http::HeaderMap;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -50,6 +51,13 @@ impl Handler for Echo {
             return Response::new(Body::from(held(vec![0_u8; 64 * 1024 * 1024].into(), NotifyDropped)));
         }
         let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+        if path == "/broken" {
+            let pieces = futures::stream::iter([Ok("half"), Err("failed")]).then(|piece| async move {
+                tokio::task::yield_now().await;
+                piece
+            });
+            return Response::new(Body::from_stream(pieces));
+        }
         if path == "/plain" {
             return Response::new(Body::from(body));
         }
@@ -383,4 +391,14 @@ async fn the_access_log_is_complete_when_the_server_has_ended() {
     timeout(TEST_DEADLINE, server).await.expect("the server ends").unwrap();
     let log = std::fs::read_to_string(&path).unwrap();
     assert!(log.contains("\"POST /last HTTP/1.1\" 200 "), "{log:?}");
+}
+
+#[tokio::test]
+async fn with_http_1_0_only_a_complete_response_ends_without_a_reset() {
+    let (address, ..) = start().await;
+    for (path, expected) in [("/whole", None), ("/broken", Some(std::io::ErrorKind::ConnectionReset))] {
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        socket.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.unwrap();
+        assert_eq!(socket.read_to_end(&mut Vec::new()).await.err().map(|error| error.kind()), expected);
+    }
 }
