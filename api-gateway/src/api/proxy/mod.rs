@@ -41,7 +41,7 @@ use pinfold_common::query::{Plus, Query, unescape};
 use pinfold_common::text;
 use pinfold_common::time::parse_duration;
 use pinfold_common::{Code, Error, Result};
-use pinfold_http::{CloseConnection, Handler};
+use pinfold_http::{CloseConnection, Handler, Spools};
 
 use self::calls::{Command, Refused, Route};
 use self::cid_text::CidText;
@@ -189,7 +189,15 @@ impl Shared {
         };
         let takes_pin_back = self.config.waits_for_pins && [Command::PinAdd, Command::PinUpdate].contains(&command);
         let extra = if takes_pin_back { TAKING_BACK_TIME } else { Duration::ZERO };
-        respond::within(limit.map(|limit| limit.saturating_add(extra)), call.handle(command, body)).await
+        let answering = async {
+            let mut answer = Box::pin(call.handle(command, body)).await?;
+            // Behind a proxy, no progress could arrive anyway, and the reason for a broken response may get lost.
+            if let Some(spools) = parts.extensions.get::<Spools>().filter(|_| command.is_upload()) {
+                *answer.body_mut() = spools.complete(std::mem::take(answer.body_mut())).await?;
+            }
+            Ok(answer)
+        };
+        respond::within(limit.map(|limit| limit.saturating_add(extra)), answering).await
     }
 }
 

@@ -12,6 +12,7 @@ use ipfs_unixfs::{Layout, Profile};
 use pinfold_common::formats::json::{AddedJson, append_go_json};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
+use pinfold_http::Spools;
 use pinfold_proto::types::Kept;
 use tokio::sync::oneshot;
 
@@ -49,11 +50,12 @@ impl Call<'_> {
         // This must happen before the response.
         let _ = has_started.await;
 
-        let mut answer = if is_streamed {
-            streamed(running)
-        } else {
-            collected(running).await.unwrap_or_else(|error| respond::error(&error))
+        let answered = match self.parts.extensions.get::<Spools>() {
+            _ if !is_streamed => collected(running).await,
+            Some(spools) => spooled(running, spools).await,
+            None => Ok(streamed(running)),
         };
+        let mut answer = answered.unwrap_or_else(|error| respond::error(&error));
         let headers = answer.headers_mut();
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         if self.parts.version < Version::HTTP_2 {
@@ -123,6 +125,13 @@ fn streamed(running: RunningUpload) -> Answer {
     answer.headers_mut().insert(CHUNKED_OUTPUT, HeaderValue::from_static("1"));
     answer.headers_mut().insert(TRAILER, HeaderValue::from_static("X-Stream-Error"));
     answer
+}
+
+/// Sends the same lines when the upload has succeeded, because a proxy may drop the trailer.
+async fn spooled(running: RunningUpload, spools: &Spools) -> Result<Answer> {
+    let mut answer = respond::document(StatusCode::OK, spools.complete(Body::from_stream(lines(running))).await?);
+    answer.headers_mut().insert(CHUNKED_OUTPUT, HeaderValue::from_static("1"));
+    Ok(answer)
 }
 
 fn lines(running: RunningUpload) -> BoxStream<'static, Result<Bytes>> {

@@ -27,7 +27,7 @@ use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use pinfold_common::formats::json::{ErrorJson, to_go_json};
 use pinfold_common::query::{Plus, Query, unescape};
 use pinfold_common::{Code, Error, Result};
-use pinfold_http::Cors;
+use pinfold_http::{Cors, Forwarded};
 
 use self::paths::{Cleaned, clean, escape_path};
 use self::respond::Answer;
@@ -106,7 +106,8 @@ impl Rest {
                     tracing::debug!(method = %parts.method, path = %path, %error, "request failed");
                     respond::error(&error)
                 });
-                self.finish(answer)
+                let has_proxy = parts.extensions.get::<Forwarded>().is_some();
+                self.finish(if has_proxy { respond::with_visible_failure(answer) } else { answer })
             }
         }
     }

@@ -12,6 +12,7 @@ use futures::{Stream, StreamExt};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, TRAILER};
 use http::{HeaderMap, Response, StatusCode};
 use http_body::Frame;
+use http_body_util::{BodyStream, StreamBody};
 use pinfold_common::formats::json::{ErrorJson, to_go_json};
 use pinfold_common::{Error, Result};
 use serde::Serialize;
@@ -83,6 +84,29 @@ pub async fn stream(mut lines: BoxStream<'static, Result<Bytes>>) -> Answer {
     };
     answer.headers_mut().insert(TRAILER, STREAM_ERROR_LINE);
     answer
+}
+
+/// Turns an error in the trailer into a last line, and then breaks the response off. A proxy may drop the trailer.
+pub fn with_visible_failure(answer: Answer) -> Answer {
+    if answer.status() != StatusCode::OK || !answer.headers().contains_key(TRAILER) {
+        return answer;
+    }
+    let expose = |frame: Result<Frame<Bytes>, axum::Error>| {
+        let trailer = frame.as_ref().ok().and_then(|frame| frame.trailers_ref()?.get(STREAM_ERROR));
+        let Some(trailer) = trailer.filter(|trailer| !trailer.is_empty()) else {
+            return futures::stream::iter([frame]).left_stream();
+        };
+        let message = String::from_utf8_lossy(trailer.as_bytes()).into_owned();
+        // Clients would take a line of JSON for an element of the list.
+        let line = Frame::data(format!("error: {message}\n").into());
+        let failure = async move {
+            // Lets the server send the line before it closes the connection.
+            tokio::task::yield_now().await;
+            Err(axum::Error::new(message))
+        };
+        futures::stream::iter([Ok(line)]).chain(futures::stream::once(failure)).right_stream()
+    };
+    answer.map(|body| Body::new(StreamBody::new(BodyStream::new(body).flat_map(expose))))
 }
 
 /// The form of the `X-Stream-Error` trailer after a successful stream.
@@ -173,5 +197,13 @@ mod tests {
             let answer = error(&failure);
             assert_eq!((answer.status().as_u16(), answer.headers()[CODE].to_str().unwrap()), (500, code));
         }
+    }
+
+    #[tokio::test]
+    async fn behind_a_proxy_a_broken_list_names_its_error_and_breaks_off() {
+        let lines = futures::stream::iter([Ok(Bytes::from("1\n")), Err(Error::unavailable("gone"))]);
+        let body = with_visible_failure(super::stream(lines.boxed()).await).into_body();
+        let pieces: Vec<_> = body.into_data_stream().map(Result::ok).collect().await;
+        assert_eq!(pieces, [Some("1\n".into()), Some("error: gone\n".into()), None::<Bytes>]);
     }
 }
