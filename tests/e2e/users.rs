@@ -201,7 +201,7 @@ async fn the_audit_log_names_user_operation_object_and_result() {
     assert_eq!(send(&cluster, 0, "GET /id", "Basic YQpiOmM=").await.status, 401); // "a\nb:c"
     let log = cluster.peer(0).service(ServiceKind::Gateway).unwrap().log_file().unwrap().to_owned();
     for expected in [
-        format!("user=\"bob\" operation=\"pin\" object=\"{cid}\" result=\"ok\""),
+        format!("user=\"bob\" operation=\"pin\" object=\"{cid}\" result=\"ok\" client=127.0.0.1"),
         format!("user=\"eve\" operation=\"unpin\" object=\"{cid}\" result=\"the pin belongs to other users"),
         "user=\"ann\" operation=\"add user\" object=\"eve\" result=\"ok\"".to_owned(),
         "user=\"a\\nb\" client=127.0.0.1 operation=\"log in\" result=\"unauthorized: access denied\"".to_owned(),

@@ -92,7 +92,7 @@ impl Credentials {
         let checked = checked.and_then(|found| if found.1.is_suspended { Err(Denied::Suspended) } else { Ok(found) });
         let (rights, account, proof) = checked.inspect_err(|denied| self.failures.record(client, &name, *denied))?;
         let is_current = !is_revocable(&account, &proof) || self.accounts.is_current();
-        Ok(User::Named(Arc::new(Login { account, proof, rights, is_current })))
+        Ok(User::Named(Arc::new(Login { account, proof, rights, is_current, client: Some(client) })))
     }
 
     /// While there are no users, pins have no owner, so a local administrator has no name either.
@@ -101,7 +101,13 @@ impl Credentials {
             return User::Anyone;
         }
         let account = Arc::new(Account::new(name, Rights::ADMIN, AccountOrigin::Machine));
-        User::Named(Arc::new(Login { account, proof: Proof::Socket, rights: Rights::ADMIN, is_current: true }))
+        User::Named(Arc::new(Login {
+            account,
+            proof: Proof::Socket,
+            rights: Rights::ADMIN,
+            is_current: true,
+            client: None,
+        }))
     }
 
     /// Whether there are any users. Also true while this gateway does not know the cluster's users yet.
@@ -184,7 +190,7 @@ impl Credentials {
     }
 
     /// Checks an upload link, and whether its issuer could still upload with the same credentials.
-    pub async fn check_link(&self, text: &str) -> Result<Link> {
+    pub async fn check_link(&self, text: &str, client: Option<IpAddr>) -> Result<Link> {
         // The peer that has issued the link may be ahead of this one.
         if let Some(revision) = links::revision(text) {
             let _ = tokio::time::timeout(CATCH_UP_DEADLINE, self.accounts.wait_for(revision)).await;
@@ -197,12 +203,12 @@ impl Credentials {
         }
         let user = match &claims.issuer {
             None => (!self.has_users()).then_some(User::Anyone),
-            Some(issuer) => self.login_of(issuer, &directory).map(|login| User::Named(Arc::new(login))),
+            Some(issuer) => self.login_of(issuer, &directory, client).map(|login| User::Named(Arc::new(login))),
         };
         Ok(Link { id, claims, user: user.ok_or_else(|| links::refused("has ended with the login of its issuer"))? })
     }
 
-    fn login_of(&self, issuer: &Issuer, directory: &Directory) -> Option<Login> {
+    fn login_of(&self, issuer: &Issuer, directory: &Directory, client: Option<IpAddr>) -> Option<Login> {
         let key = directory.session_key.as_ref()?;
         let proof = issuer.proof();
         let account = match &proof {
@@ -216,7 +222,7 @@ impl Credentials {
         let may_upload = !account.is_suspended && account.rights.permission >= Permission::Pin;
         let is_current = !is_revocable(&account, &proof) || self.accounts.is_current();
         let rights = account.rights.clone();
-        let login = Login { account, proof, rights, is_current };
+        let login = Login { account, proof, rights, is_current, client };
         let is_valid = directory.still_allows(&login) && !directory.has_expired(&login, Timestamp::now().seconds);
         (may_upload && is_valid).then_some(login)
     }

@@ -1,5 +1,6 @@
 //! The user who sent a request, and what that user may do.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use pinfold_common::model::names::payer;
@@ -30,9 +31,15 @@ pub struct Login {
     /// Whether this peer has recently been in contact with the leader. If not, the credentials may have been revoked,
     /// so they allow only reading.
     pub(super) is_current: bool,
+    /// Where the request has come from. `None` for the local socket.
+    pub(super) client: Option<IpAddr>,
 }
 
 impl Login {
+    pub fn client(&self) -> Option<IpAddr> {
+        self.client
+    }
+
     /// Fails if the user's credentials may have been revoked. Must be called before every change.
     fn require_contact(&self) -> Result<()> {
         if self.is_current {

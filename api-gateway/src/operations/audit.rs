@@ -26,8 +26,9 @@ fn write(user: &User, operation: &'static str, object: &dyn Display, result: &st
         User::Anyone | User::Nobody => {
             tracing::debug!(target: "audit", operation, object = ?object.to_string(), ?result);
         }
-        User::Named(_) => {
-            tracing::info!(target: "audit", user = ?user.name(), operation, object = ?object.to_string(), ?result);
+        User::Named(login) => {
+            let client = login.client().map(tracing::field::display);
+            tracing::info!(target: "audit", user = ?user.name(), operation, object = ?object.to_string(), ?result, client);
         }
     }
 }

@@ -127,6 +127,7 @@ impl Gateway {
             _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "the gateway is read-only")),
         };
         let reply = answered.unwrap_or_else(|failure| failure.into_reply(&head.headers));
-        reply.finish(&head.method, &self.0.config.headers)
+        // Otherwise, a cache could store the page of one site under the host of another.
+        reply.varying_by("X-Forwarded-Host, X-Forwarded-Proto").finish(&head.method, &self.0.config.headers)
     }
 }

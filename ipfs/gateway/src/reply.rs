@@ -139,7 +139,11 @@ impl Reply {
             headers.entry(name).or_insert(HeaderValue::from_static(value));
         }
         for (name, value) in extra {
-            headers.insert(name.clone(), value.clone());
+            if name == http::header::VARY {
+                headers.append(name.clone(), value.clone());
+            } else {
+                headers.insert(name.clone(), value.clone());
+            }
         }
         response
     }

@@ -7,6 +7,7 @@ use pinfold_common::ids::peers_to_bytes;
 use pinfold_common::size::parse_size;
 use pinfold_common::time::{Timestamp, parse_duration};
 use pinfold_common::{Code, Error, Result};
+use pinfold_http::ClientAddress;
 use pinfold_proto::api::CreateUploadLinkRequest;
 use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
@@ -66,9 +67,10 @@ impl Call<'_> {
     }
 
     async fn link(&self) -> Result<Link> {
+        let client = self.parts.extensions.get().map(|ClientAddress(address)| *address);
         match self.query.get(PARAMETER) {
             "" => Err(Error::invalid(format!("parameter {PARAMETER} is required; see POST /upload-links"))),
-            text => self.rest.access_control.credentials.check_link(text).await,
+            text => self.rest.access_control.credentials.check_link(text, client).await,
         }
     }
 

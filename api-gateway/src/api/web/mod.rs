@@ -38,6 +38,7 @@ use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use pinfold_common::query::{Plus, Query, unescape};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Code, Error, Result};
+use pinfold_http::Forwarded;
 use pinfold_proto::Permission;
 
 use self::cookies::{Cookies, Security};
@@ -107,7 +108,7 @@ impl Web {
         };
         respond::protect(&mut answer);
         // Caches may store assets, so the response to a request for an asset must not set a cookie.
-        if is_page && let Some(cookie) = cookies.new_visit(self.security) {
+        if is_page && let Some(cookie) = cookies.new_visit(self.security(&head)) {
             answer.headers_mut().append(SET_COOKIE, cookie);
         }
         for (name, value) in &self.headers {
@@ -115,6 +116,11 @@ impl Web {
         }
         self.responses.count(answer.status());
         answer
+    }
+
+    fn security(&self, head: &Request<()>) -> Security {
+        let is_https = head.extensions().get::<Forwarded>().is_some_and(|forwarded| forwarded.is_https);
+        if is_https { Security::Tls } else { self.security }
     }
 
     async fn routed(self: &Arc<Web>, head: &Request<()>, path: &str, body: Body, cookies: &Cookies) -> Answer {
@@ -204,7 +210,7 @@ impl Web {
         visitor.check_form(form.get("token"))?;
         let page = |content: Content| respond::html(StatusCode::OK, document(visitor, &content, None));
         match action {
-            Action::LogOut => Ok(self.log_out(&visitor.user).await),
+            Action::LogOut => Ok(self.log_out(head, &visitor.user).await),
             // Uploads are handled at the start of this function, because they contain files.
             Action::Upload | Action::Publish { .. } => {
                 Err(Error::internal("an upload was handled like a form without files"))
@@ -266,7 +272,7 @@ impl Web {
             self.access_control.credentials.session_token(&admitted)?.unwrap_or_default()
         };
         let mut answer = respond::redirect(next);
-        if let Some(cookie) = cookies::session(&session, self.security) {
+        if let Some(cookie) = cookies::session(&session, self.security(head)) {
             answer.headers_mut().append(SET_COOKIE, cookie);
         }
         Ok(answer)
@@ -284,7 +290,7 @@ impl Web {
     }
 
     /// Ends the session. Removes the cookie from the browser even if the session cannot be ended.
-    async fn log_out(&self, user: &User) -> Answer {
+    async fn log_out(&self, head: &Request<()>, user: &User) -> Answer {
         let mut answer = match self.operations.log_out(user).await {
             Ok(()) => respond::redirect(ROOT),
             Err(error) => {
@@ -293,7 +299,7 @@ impl Web {
                 respond::html(status_of(&error), layout::plain("Error", &problem(&error)))
             }
         };
-        if let Some(cookie) = cookies::session("", self.security) {
+        if let Some(cookie) = cookies::session("", self.security(head)) {
             answer.headers_mut().append(SET_COOKIE, cookie);
         }
         answer
