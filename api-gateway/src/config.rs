@@ -43,6 +43,8 @@ pub struct Config {
     /// Settings of the Pinning Service API, and the rules for web pages that use it. `None` if the API is off.
     pub pinning: Option<(HttpConfig, BrowserPolicy)>,
     pub anonymous: Anonymous,
+    /// `api.refuse_forwarded_changes`
+    pub refuses_forwarded_changes: bool,
     /// Settings of the IPFS proxy. `None` if the proxy is off.
     pub proxy: Option<ProxyConfig>,
     /// Settings that must be equal on all peers. New peers get them with their invitation.
@@ -122,6 +124,7 @@ impl Config {
             pinning: pinning.map(|api| Ok::<_, Error>((api.clone(), browsers(file, &api, &api)?))).transpose()?,
             acme: AcmeConfig::from_file(file)?,
             anonymous,
+            refuses_forwarded_changes: file.bool("api.refuse_forwarded_changes")?,
             proxy: proxy(file, &rest, anonymous)?,
             shared_settings: file.shared_settings().into(),
             rest,

@@ -75,7 +75,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use self::api::{Pinning, Proxy, RestAndGrpc};
-use self::auth::{AccessControl, Accounts, Credentials};
+use self::auth::{AccessControl, Accounts, Credentials, Outsiders};
 use self::cluster::Cluster;
 use self::index::{FollowedServices, Index};
 use self::operations::Operations;
@@ -250,11 +250,15 @@ impl Apis {
             let configured = port.credentials.clone().or_else(|| config.rest.credentials.clone());
             Arc::new(Credentials::new(configured, config.anonymous, accounts.clone()))
         };
+        let outsiders = Arc::new(Outsiders::new(config, accounts.clone()));
         let access_control = |credentials: &Arc<Credentials>, browsers: &BrowserPolicy| AccessControl {
             credentials: credentials.clone(),
             browsers: browsers.clone(),
+            outsiders: outsiders.clone(),
         };
         let doctor = Doctor::new(config.file.clone(), Channels::new(config.tls.clone()), Place::Gateway);
+        let observed = outsiders.clone();
+        let doctor = doctor.with_exposure(move || observed.exposure());
         let operations =
             Operations::new(cluster, index, accounts.clone(), config.shared_settings.clone(), doctor.clone());
         let operations = operations.with_workers(config.content_backups.iter().map(|schedule| schedule.worker.clone()));

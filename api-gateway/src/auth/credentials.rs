@@ -253,7 +253,7 @@ impl Credentials {
             User::Named(login) if is_revocable(&login.account, &login.proof) => {
                 Some(self.accounts.clone().revoked(login.clone()).boxed())
             }
-            User::Anyone | User::Nobody | User::Named(_) => None,
+            User::Anyone | User::Outsider | User::Nobody | User::Named(_) => None,
         }
     }
 }

@@ -14,6 +14,7 @@ mod follower;
 mod header;
 pub mod links;
 mod local;
+mod outsiders;
 mod passwords;
 mod sessions;
 #[cfg(test)]
@@ -26,11 +27,12 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use http::Request;
 use pinfold_common::{Code, Error, Result};
-use pinfold_http::{BrowserPolicy, ClientAddress, Credential, Refusal as BrowserRefusal};
+use pinfold_http::{BrowserPolicy, ClientAddress, Credential, Forwarded, Refusal as BrowserRefusal};
 
 pub use credentials::Credentials;
 pub use follower::Accounts;
 pub use header::{Denied, Presented};
+pub use outsiders::Outsiders;
 pub use passwords::hash as hash_password;
 pub use user::{ApiToken, User};
 
@@ -38,6 +40,7 @@ pub use user::{ApiToken, User};
 pub struct AccessControl {
     pub credentials: Arc<Credentials>,
     pub browsers: BrowserPolicy,
+    pub outsiders: Arc<Outsiders>,
 }
 
 /// Whether a request needs credentials.
@@ -63,9 +66,9 @@ impl AccessControl {
         if let Some(name) = local::administrator(request) {
             return Ok(self.credentials.local_administrator(name));
         }
-        let user = self.credentials.check(request.headers(), client(request)).await.map_err(Refusal::Denied)?;
+        let user = self.credentials.check(request.headers(), self.client(request)).await.map_err(Refusal::Denied)?;
         self.browsers.check(request, user.credential()).map_err(Refusal::Browser)?;
-        Ok(user)
+        Ok(self.unless_outsider(user, request))
     }
 
     /// Like [`admit`](AccessControl::admit), for a request of the web page, whose credentials are in a cookie or a
@@ -75,24 +78,33 @@ impl AccessControl {
         request: &Request<()>,
         presented: Result<Presented<'_>, Denied>,
     ) -> Result<User, Refusal> {
-        let user = self.credentials.verify(presented, client(request)).await.map_err(Refusal::Denied)?;
+        let user = self.credentials.verify(presented, self.client(request)).await.map_err(Refusal::Denied)?;
         let credential = match user.credential() {
             Credential::None => Credential::None,
             // Check cookies like passwords, because browsers may add both to requests from foreign pages.
             Credential::Password | Credential::Token => Credential::Password,
         };
         self.browsers.check(request, credential).map_err(Refusal::Browser)?;
-        Ok(user)
+        Ok(self.unless_outsider(user, request))
     }
 
     /// Completes when the user's credentials are revoked. Returns `None` if they cannot be revoked.
     pub fn revocation(&self, user: &User) -> Option<BoxFuture<'static, ()>> {
         self.credentials.revocation(user)
     }
-}
 
-fn client(request: &Request<()>) -> Option<IpAddr> {
-    request.extensions().get().map(|ClientAddress(address)| *address)
+    fn client(&self, request: &Request<()>) -> Option<IpAddr> {
+        match request.extensions().get::<Forwarded>() {
+            // Without users, it makes no difference whether a proxy is trusted.
+            Some(forwarded) if !self.credentials.has_users() => Some(forwarded.proxy),
+            Some(_) | None => request.extensions().get().map(|ClientAddress(address)| *address),
+        }
+    }
+
+    fn unless_outsider(&self, user: User, request: &Request<()>) -> User {
+        let is_far = request.extensions().get::<Forwarded>().is_some_and(|forwarded| forwarded.is_from_other_machine);
+        if is_far && matches!(user, User::Anyone) { self.outsiders.admit() } else { user }
+    }
 }
 
 impl From<Refusal> for Error {

@@ -16,6 +16,8 @@ use super::account::{Account, Rights};
 pub enum User {
     /// Authentication is disabled: every client may do everything.
     Anyone,
+    /// There are no users, but a proxy has forwarded the request from another machine. The sender may only read.
+    Outsider,
     /// The request needs no credentials. The sender has no permissions for any other request.
     Nobody,
     Named(Arc<Login>),
@@ -74,6 +76,8 @@ pub struct ApiToken {
 }
 
 const TOKEN_PREFIX: &str = "pinfold_";
+const NO_USERS: &str = "a cluster without users accepts no changes that a proxy forwards from other machines; run \
+    `ctl user add --role admin <name>` on a peer, or set api.allow_insecure_listen if the proxy checks passwords";
 
 impl ApiToken {
     pub fn parse(text: &str) -> Option<ApiToken> {
@@ -95,7 +99,7 @@ impl User {
     /// The name in logs.
     pub fn name(&self) -> &str {
         match self {
-            User::Anyone | User::Nobody => "",
+            User::Anyone | User::Outsider | User::Nobody => "",
             User::Named(login) => &login.account.name,
         }
     }
@@ -115,7 +119,7 @@ impl User {
             User::Named(login) if permission > Permission::Read && !login.rights.names.is_empty() => {
                 Err(only_publishes(&login.rights.names))
             }
-            User::Anyone | User::Nobody | User::Named(_) => Ok(self.viewer()),
+            User::Anyone | User::Outsider | User::Nobody | User::Named(_) => Ok(self.viewer()),
         }
     }
 
@@ -131,7 +135,7 @@ impl User {
     pub fn require_admin_or_person(&self) -> Result<()> {
         match self {
             User::Named(login) if !matches!(login.proof, Proof::ApiToken(_)) => login.require_contact(),
-            User::Anyone | User::Nobody | User::Named(_) => self
+            User::Anyone | User::Outsider | User::Nobody | User::Named(_) => self
                 .require(Permission::Admin)
                 .map_err(|error| error.context("to manage your tokens, log in with your password instead of a token")),
         }
@@ -140,7 +144,7 @@ impl User {
     pub fn is_admin(&self) -> bool {
         match self {
             User::Anyone => true,
-            User::Nobody => false,
+            User::Outsider | User::Nobody => false,
             User::Named(login) => login.rights.permission == Permission::Admin,
         }
     }
@@ -157,6 +161,8 @@ impl User {
     pub fn require_role(&self, permission: Permission) -> Result<()> {
         let login = match self {
             User::Anyone => return Ok(()),
+            User::Outsider if permission == Permission::Read => return Ok(()),
+            User::Outsider => return Err(denied(NO_USERS)),
             User::Nobody => return Err(Error::new(Code::Unauthenticated, "the request has no credentials")),
             User::Named(login) => login,
         };
@@ -182,7 +188,7 @@ impl User {
             User::Named(login) if login.account.name == name && login.proof == Proof::Password => {
                 login.require_contact()
             }
-            User::Anyone | User::Nobody | User::Named(_) => self.require(Permission::Admin),
+            User::Anyone | User::Outsider | User::Nobody | User::Named(_) => self.require(Permission::Admin),
         }
     }
 
@@ -238,7 +244,7 @@ impl User {
 
     pub(super) fn credential(&self) -> Credential {
         match self {
-            User::Anyone | User::Nobody => Credential::None,
+            User::Anyone | User::Outsider | User::Nobody => Credential::None,
             User::Named(login) => match login.proof {
                 Proof::Password => Credential::Password,
                 Proof::Session { .. } | Proof::ApiToken(_) | Proof::Socket => Credential::Token,

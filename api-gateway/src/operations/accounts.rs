@@ -122,7 +122,7 @@ impl Operations {
         let has_key = || self.accounts.current().is_some_and(|directory| directory.session_key.is_some());
         match user {
             User::Named(_) if !has_key() => self.change_accounts(Change::CreateSessionKey(true)).await,
-            User::Anyone | User::Nobody | User::Named(_) => Ok(()),
+            User::Anyone | User::Outsider | User::Nobody | User::Named(_) => Ok(()),
         }
     }
 

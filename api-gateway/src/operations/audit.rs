@@ -23,7 +23,7 @@ pub fn started(user: &User, operation: &'static str, object: &dyn Display) {
 
 fn write(user: &User, operation: &'static str, object: &dyn Display, result: &str) {
     match user {
-        User::Anyone | User::Nobody => {
+        User::Anyone | User::Outsider | User::Nobody => {
             tracing::debug!(target: "audit", operation, object = ?object.to_string(), ?result);
         }
         User::Named(login) => {

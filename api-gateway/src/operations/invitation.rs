@@ -82,7 +82,7 @@ impl Operations {
             return Err(Error::unavailable("this peer is not a member of a cluster yet"));
         }
         let secret = match user {
-            User::Anyone | User::Nobody => Vec::new(),
+            User::Anyone | User::Outsider | User::Nobody => Vec::new(),
             User::Named(_) => secrets.used.as_bytes().to_vec(),
         };
         let members = members.iter().map(Multiaddr::to_vec).collect();

@@ -3,6 +3,7 @@
 
 #[path = "../../../ipfs-connector/tests/daemon/mod.rs"]
 pub mod daemon;
+mod forwarded;
 mod grpc_web;
 mod proxy;
 mod roles;

@@ -48,6 +48,14 @@ pub struct OwnFacts {
     pub repeated_keys: Vec<Repeated>,
     /// Why the webhook does not accept the messages that wait for it.
     pub webhook_problem: Option<String>,
+    pub exposure: Option<Exposure>,
+}
+
+/// What other machines can do through a proxy, because the cluster has no users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exposure {
+    Reading,
+    Everything,
 }
 
 /// A certificate of the public ports. Times are Unix times.

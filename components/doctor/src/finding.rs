@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 /// Kind of the findings about what could not be asked.
 pub const UNKNOWN: &str = "unknown";
 /// The kinds of findings that a restart does not cause, so that waiting for their end is useless.
-const LASTING_KINDS: [&str; 3] = ["certificate", "content-backup", "lost-entries"];
+const LASTING_KINDS: [&str; 4] = ["certificate", "content-backup", "lost-entries", "open-api"];
 
 /// How urgent a finding is. Reports list the findings in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -103,6 +103,7 @@ impl Doctor {
             certificates: certificates(&self.file),
             repeated_keys: self.file.repeated().to_vec(),
             webhook_problem: self.webhook_problem.borrow().clone(),
+            exposure: (self.exposure)(),
         })
     }
 

@@ -27,7 +27,7 @@ use pinfold_proto::monitor::TroubleReport;
 use pinfold_proto::monitor::troubles_client::TroublesClient;
 use tokio::sync::watch;
 
-pub use facts::{Facts, OwnFacts};
+pub use facts::{Exposure, Facts, OwnFacts};
 pub use finding::{Finding, Severity, is_well, verdict_json};
 pub use troubles::{WEBHOOK, troubles};
 pub use verdict::{Source, Verdict, judge};
@@ -50,6 +50,7 @@ pub struct Doctor {
     channels: Channels,
     place: Place,
     webhook_problem: watch::Sender<Option<String>>,
+    exposure: Arc<dyn Fn() -> Option<Exposure> + Send + Sync>,
 }
 
 /// The result of an examination.
@@ -64,7 +65,18 @@ pub struct Report {
 impl Doctor {
     /// `channels` must use the certificate of the peer to which `file` belongs.
     pub fn new(file: File, channels: Channels, place: Place) -> Doctor {
-        Doctor { file: Arc::new(file), channels, place, webhook_problem: watch::Sender::new(None) }
+        Doctor {
+            file: Arc::new(file),
+            channels,
+            place,
+            webhook_problem: watch::Sender::new(None),
+            exposure: Arc::new(|| None),
+        }
+    }
+
+    /// `exposure` says whether a proxy opens the APIs to other machines.
+    pub fn with_exposure(self, exposure: impl Fn() -> Option<Exposure> + Send + Sync + 'static) -> Doctor {
+        Doctor { exposure: Arc::new(exposure), ..self }
     }
 
     /// Records why the webhook does not accept messages, or that it does.

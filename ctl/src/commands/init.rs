@@ -292,6 +292,7 @@ fn keys(new: NewPeer<'_>) -> Outcome<Overrides> {
         _ => return Err(Failure::local("reading --ipfs", "must be kubo or embedded")),
     }
     keys.push(("ipfs.embedded.collect_automatically", json!(true)));
+    keys.push(("api.refuse_forwarded_changes", json!(true)));
     if machine.ipfs == "embedded" {
         keys.extend(network::ways_in());
     }

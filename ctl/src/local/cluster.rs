@@ -255,6 +255,7 @@ fn prepare(
         ("pin_tracker.stateless.first_retry_delay", json!("1s")),
     ];
     keys.push(("ipfs.embedded.collect_automatically", json!(true)));
+    keys.push(("api.refuse_forwarded_changes", json!(true)));
     keys.extend(addresses(&ports));
     match &options.ipfs {
         Ipfs::Embedded { gateways } => {

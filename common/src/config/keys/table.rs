@@ -262,6 +262,9 @@ pub const KEYS: &[Key] = keys! {
     /// Addresses or networks of the [reverse proxies](../guides/proxies.md) whose headers `X-Forwarded-…` count, on all
     /// public ports. Examples: `127.0.0.1`, `10.42.0.0/16`.
     "api.trusted_proxies", Texts, "[]", Hidden;
+    /// While there are no users, refuse changes that a proxy forwards from other machines, unless
+    /// `api.allow_insecure_listen` is set. New peers have `true`.
+    "api.refuse_forwarded_changes", Bool, "false", Hidden;
 
     /// Listen addresses.
     "api.restapi.http_listen_multiaddress", Multiaddrs, "\"/ip4/127.0.0.1/tcp/9094\"", Shown;

@@ -9,11 +9,12 @@ mod machine;
 mod network;
 mod services;
 
-use crate::facts::{Facts, OwnFacts};
+use crate::facts::{Exposure, Facts, OwnFacts};
 use crate::finding::{self, Finding, Severity};
 
 /// Kind of the finding that the webhook does not accept messages.
 pub const WEBHOOK: &str = "webhook";
+const OPEN_API: &str = "open-api";
 
 /// The worst come first.
 pub fn troubles(own: &OwnFacts) -> Vec<Finding> {
@@ -47,15 +48,37 @@ pub fn troubles(own: &OwnFacts) -> Vec<Finding> {
         .with_command("ctl health alerts --test")
     }));
 
+    findings.extend(own.exposure.map(|exposure| open_api(name, exposure)));
     let mut findings: Vec<Finding> = findings.into_iter().map(|finding| finding.about(own.peer)).collect();
     findings.extend(followers::findings(own));
     finding::sort(&mut findings, |finding| finding);
     findings
 }
 
+fn open_api(name: &str, exposure: Exposure) -> Finding {
+    let why = match exposure {
+        Exposure::Reading => "Everybody who reaches the proxy can list and read all pins.",
+        Exposure::Everything => {
+            "Everybody who reaches the proxy can read and remove all pins, and take over the cluster."
+        }
+    };
+    let command = "ctl user add --role admin admin";
+    Finding::new(
+        Severity::Failure,
+        OPEN_API,
+        format!("A proxy forwards requests from other machines to {name}, but the cluster has no users."),
+        why,
+        format!(
+            "Run `{command}` on {name}. If the proxy checks passwords itself, set api.allow_insecure_listen and restart \
+             the peer. If the proxy is gone, only restart the peer."
+        ),
+    )
+    .with_command(command)
+}
+
 /// This peer's reported troubles that another program cannot find, because it lacks the variables and the memory of the
 /// gateway.
 pub fn known_only_to_gateway(facts: &Facts) -> impl Iterator<Item = Finding> {
     let reported = facts.troubles.iter().filter_map(|troubles| troubles.get(&facts.own.peer)).flatten();
-    reported.filter(|finding| [certificates::KIND, WEBHOOK].contains(&finding.kind.as_str())).cloned()
+    reported.filter(|finding| [certificates::KIND, WEBHOOK, OPEN_API].contains(&finding.kind.as_str())).cloned()
 }

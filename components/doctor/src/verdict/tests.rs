@@ -74,6 +74,7 @@ fn well() -> Facts {
         certificates: Vec::new(),
         repeated_keys: Vec::new(),
         webhook_problem: None,
+        exposure: None,
     };
     Facts {
         own,
@@ -374,6 +375,7 @@ fn the_services_of_this_peer_must_answer_and_be_ready() {
         facts.copies = Err(silence());
     });
     expect(&[("unreachable", Failure)], |facts| facts.own.monitor.as_mut().unwrap().unreachable = "closed".to_owned());
+    expect(&[("open-api", Failure)], |facts| facts.own.exposure = Some(crate::Exposure::Reading));
     expect(&[("webhook", Risk)], |facts| facts.own.webhook_problem = Some("refused".to_owned()));
     expect(&[("open-files", Risk)], |facts| facts.described().max_open_files = 1000);
     expect(&[("disk", Failure)], |facts| facts.described().disk_size_bytes = 1000);
