@@ -84,6 +84,8 @@ impl RestAndGrpc {
         let started = Instant::now();
         let (duration, answer) = if is_grpc(&request) || grpc::is_preflight(&request) {
             (self.durations.grpc, self.grpc.answer(request).await)
+        } else if let Some(refusal) = grpc::refuse_without_http2(&request) {
+            (self.durations.grpc, refusal)
         } else if is_for_web_page(&request) {
             // Box this large future. Otherwise, every request to the APIs would reserve memory for it.
             (self.durations.web, Box::pin(self.web.answer(request)).await)

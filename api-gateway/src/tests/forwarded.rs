@@ -31,3 +31,10 @@ async fn behind_a_proxy_a_refused_upload_has_its_status() {
         assert_eq!((reply.status, reply.text().contains("chunker")), (status, status == 400));
     }
 }
+
+#[tokio::test]
+async fn grpc_over_http_1_names_the_line_for_the_proxy() {
+    let gateway = Gateway::start().await;
+    let reply = gateway.send("POST /pinfold.api.v1.Cluster/Id\nContent-Type: application/grpc").await;
+    assert!(reply.header("grpc-message")[0].contains("grpc_pass"));
+}

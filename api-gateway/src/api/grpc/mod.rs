@@ -14,14 +14,15 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderName, HeaderValue, Method, Request, Response};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use metrics::Counter;
+use pinfold_common::model::phrases::HTTP2_FOR_PROXIES;
 use pinfold_common::model::pin::MAX_REQUEST_KEY_BYTES;
 use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
 use pinfold_common::{Code, Error, Result};
-use pinfold_http::{Cors, is_grpc_web};
+use pinfold_http::{Cors, is_grpc, is_grpc_web};
 use pinfold_proto::api::accounts_server::AccountsServer;
 use pinfold_proto::api::add_server::AddServer;
 use pinfold_proto::api::cluster_server::ClusterServer;
@@ -130,6 +131,19 @@ impl Grpc {
         }
         Ok(user)
     }
+}
+
+/// Answers a call that a proxy has passed on with HTTP/1. Returns `None` for all other requests.
+pub fn refuse_without_http2<B>(request: &Request<B>) -> Option<Response<Body>> {
+    let is_call = request.headers().get(CONTENT_TYPE)?.as_bytes().starts_with(b"application/grpc");
+    let has_method = ["/pinfold.", "/grpc."].iter().any(|package| request.uri().path().starts_with(package));
+    if !is_call || !has_method || is_grpc(request) {
+        return None;
+    }
+    let error = Error::rejected(format!("gRPC needs HTTP/2, but a proxy has used HTTP/1; {HTTP2_FOR_PROXIES}"));
+    let mut answer = Status::from(error).into_http();
+    *answer.status_mut() = StatusCode::BAD_REQUEST;
+    Some(answer)
 }
 
 pub fn is_health_check<B>(request: &Request<B>) -> bool {
