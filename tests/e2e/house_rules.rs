@@ -248,12 +248,22 @@ fn libraries_are_used_only_in_their_modules() {
                 "api-gateway/src/webhook/",
                 "common/src/config/",
                 "common/src/telemetry/export.rs",
+                "components/client/src/transport/web.rs",
                 "components/client/src/upload/inputs.rs",
                 "ctl/src/commands/gateway.rs",
                 "ctl/src/commands/import/",
             ],
         ),
-        ("axum", &["api-gateway/src/api/", "components/http/src/", "lib/base/src/streamed.rs", "ipfs/gateway/"]),
+        (
+            "axum",
+            &[
+                "api-gateway/src/api/",
+                "components/backup/src/tests/",
+                "components/http/src/",
+                "lib/base/src/streamed.rs",
+                "ipfs/gateway/",
+            ],
+        ),
     ];
     for service in product() {
         for (file, text) in rust_files(&format!("{service}/src")) {

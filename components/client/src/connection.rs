@@ -16,11 +16,14 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::credentials::Credentials;
 use crate::failure::{Failure, Outcome};
 use crate::tls::{self, Connector, Trust};
+use crate::transport::{Probed, Route, Transport, Web, refusal};
 
 const DEFAULT_PORT: u16 = 9094;
 const LOCAL_HOST: &str = "127.0.0.1";
 /// Maximum time to connect to one address.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+/// Maximum time to find out whether a server takes gRPC.
+const PROBE_DEADLINE: Duration = Duration::from_secs(5);
 /// If a request receives no data for this time, the client sends an HTTP/2 ping.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Timeout for the reply to a ping. Without a reply, the request fails. The timeout is long, because on a slow
@@ -80,16 +83,16 @@ impl Settings {
         for host in &self.hosts {
             let Ok((authority, has_https)) = authority(host) else { continue };
             if !has_https && tls::is_used_by(&authority).await {
-                return Failure::Network(format!("connect to {authority}: this address requires TLS; use --https"));
+                return needs_tls(&authority);
             }
         }
         failure
     }
 
     /// Returns the host that has responded, without its port.
-    async fn open(&self) -> Outcome<(String, Channel)> {
+    async fn open(&self) -> Outcome<(String, Route)> {
         if let Some(channel) = self.open_socket(&self.folders).await? {
-            return Ok((LOCAL_HOST.to_owned(), channel));
+            return Ok((LOCAL_HOST.to_owned(), Route::Direct(channel)));
         }
         let mut problems = Vec::new();
         for host in &self.hosts {
@@ -99,7 +102,7 @@ impl Settings {
             }
         }
         if let Some(channel) = self.open_socket(&self.fallback_folders).await? {
-            return Ok((LOCAL_HOST.to_owned(), channel));
+            return Ok((LOCAL_HOST.to_owned(), Route::Direct(channel)));
         }
         match problems.len() {
             0 => Err(Failure::local("reading --host", "no address")),
@@ -122,12 +125,14 @@ impl Settings {
         Ok(None)
     }
 
-    async fn open_host(&self, host: &str) -> Outcome<(String, Channel)> {
+    async fn open_host(&self, host: &str) -> Outcome<(String, Route)> {
         let (authority, has_https) = authority(host)?;
         let endpoint = self.endpoint(&authority)?;
-        let connected = match self.trust.clone().or(has_https.then_some(Trust::PublicAuthorities)) {
-            Some(trust) => {
-                let connector = Connector::new(trust).map_err(|error| Failure::local("setting up TLS", error))?;
+        let trust = self.trust.clone().or(has_https.then_some(Trust::PublicAuthorities));
+        let connector =
+            trust.map(Connector::new).transpose().map_err(|error| Failure::local("setting up TLS", error))?;
+        let connected = match connector.clone() {
+            Some(connector) => {
                 let origin = format!("https://{authority}").parse::<Uri>();
                 let origin = origin.map_err(|error| Failure::local("reading --host", error))?;
                 endpoint.origin(origin).connect_with_connector(connector.into_service()).await
@@ -137,7 +142,32 @@ impl Settings {
         let channel =
             connected.map_err(|error| Failure::Network(format!("connect to {authority}: {}", reason(&error))))?;
         let host = authority.rsplit_once(':').map_or(authority.as_str(), |(host, _)| host);
-        Ok((host.to_owned(), channel))
+        // A server that is only slow gets the request all the same.
+        let deadline = self.timeout.map_or(PROBE_DEADLINE, |timeout| PROBE_DEADLINE.min(timeout / 4));
+        let probing = tokio::time::timeout(deadline, Route::Direct(channel.clone()).probe(&self.credentials));
+        let route = match probing.await {
+            Ok(Probed::Peer { has_proxy: false }) | Err(_) => Route::Direct(channel),
+            Ok(Probed::Peer { has_proxy: true }) => Route::Proxied(channel),
+            Ok(Probed::Other(_) | Probed::Nothing) => {
+                self.open_web(&authority, connector.as_ref()).await?.unwrap_or(Route::Direct(channel))
+            }
+        };
+        Ok((host.to_owned(), route))
+    }
+
+    /// Tries gRPC-web, for a proxy that passes only HTTP/1.1. Returns `None` if nothing answers.
+    async fn open_web(&self, authority: &str, connector: Option<&Connector>) -> Outcome<Option<Route>> {
+        let web = Web::new(authority, connector, self.timeout).map_err(|error| Failure::local("connecting", error))?;
+        let route = Route::Web(web);
+        let deadline = self.timeout.unwrap_or(PROBE_DEADLINE).min(PROBE_DEADLINE);
+        match tokio::time::timeout(deadline, route.clone().probe(&self.credentials)).await {
+            Ok(Probed::Peer { .. }) | Err(_) => Ok(Some(route)),
+            Ok(Probed::Nothing) => Ok(None),
+            Ok(Probed::Other(_)) if connector.is_none() && tls::is_used_by(authority).await => {
+                Err(needs_tls(authority))
+            }
+            Ok(Probed::Other(status)) => Err(Failure::Network(format!("connect to {authority}: {}", refusal(status)))),
+        }
     }
 
     fn endpoint(&self, authority: &str) -> Outcome<Endpoint> {
@@ -154,67 +184,79 @@ impl Settings {
     }
 }
 
-pub type Authorized = InterceptedService<Channel, Credentials>;
+pub type Authorized = InterceptedService<Transport, Credentials>;
 
 /// A connection to the API of one peer, with a client for each gRPC service. Clones share the connection.
 #[derive(Clone)]
 pub struct Client {
     /// Host name or IP address of the peer's machine.
     pub host: String,
-    channel: Channel,
+    transport: Transport,
     settings: Arc<Settings>,
 }
 
 impl Client {
     /// Connects to the first address that responds.
     pub async fn connect(settings: Settings) -> Outcome<Client> {
-        let (host, channel) = settings.open().await?;
-        Ok(Client { host, channel, settings: Arc::new(settings) })
+        let (host, route) = settings.open().await?;
+        Ok(Client { host, transport: Transport(route), settings: Arc::new(settings) })
     }
 
     /// Returns a new connection, which may lead to another one of the addresses.
     pub async fn reconnect(&self) -> Outcome<Client> {
-        let (host, channel) = self.settings.open().await?;
-        Ok(Client { host, channel, settings: self.settings.clone() })
+        let (host, route) = self.settings.open().await?;
+        Ok(Client { host, transport: Transport(route), settings: self.settings.clone() })
+    }
+
+    /// False behind a proxy that passes only HTTP/1.1. Uploads then send all content, and cannot be continued.
+    pub fn has_http2(&self) -> bool {
+        !matches!(self.transport.0, Route::Web(_))
+    }
+
+    pub(crate) fn has_proxy(&self) -> bool {
+        !matches!(self.transport.0, Route::Direct(_))
     }
 
     pub fn cluster(&self) -> api::cluster_client::ClusterClient<Authorized> {
-        api::cluster_client::ClusterClient::with_interceptor(self.channel.clone(), self.settings.credentials.clone())
+        api::cluster_client::ClusterClient::with_interceptor(self.transport.clone(), self.settings.credentials.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn pins(&self) -> api::pins_client::PinsClient<Authorized> {
-        api::pins_client::PinsClient::with_interceptor(self.channel.clone(), self.settings.credentials.clone())
+        api::pins_client::PinsClient::with_interceptor(self.transport.clone(), self.settings.credentials.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn accounts(&self) -> api::accounts_client::AccountsClient<Authorized> {
-        api::accounts_client::AccountsClient::with_interceptor(self.channel.clone(), self.settings.credentials.clone())
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        api::accounts_client::AccountsClient::with_interceptor(
+            self.transport.clone(),
+            self.settings.credentials.clone(),
+        )
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn repin(&self) -> api::repin_client::RepinClient<Authorized> {
-        api::repin_client::RepinClient::with_interceptor(self.channel.clone(), self.settings.credentials.clone())
+        api::repin_client::RepinClient::with_interceptor(self.transport.clone(), self.settings.credentials.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn state(&self) -> api::state_client::StateClient<Authorized> {
-        api::state_client::StateClient::with_interceptor(self.channel.clone(), self.settings.credentials.clone())
+        api::state_client::StateClient::with_interceptor(self.transport.clone(), self.settings.credentials.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn content(&self) -> api::content_client::ContentClient<Authorized> {
-        api::content_client::ContentClient::with_interceptor(self.channel.clone(), self.settings.credentials.clone())
+        api::content_client::ContentClient::with_interceptor(self.transport.clone(), self.settings.credentials.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn names(&self) -> api::names_client::NamesClient<Authorized> {
-        api::names_client::NamesClient::with_interceptor(self.channel.clone(), self.settings.credentials.clone())
+        api::names_client::NamesClient::with_interceptor(self.transport.clone(), self.settings.credentials.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub fn add(&self) -> api::add_client::AddClient<Authorized> {
-        api::add_client::AddClient::with_interceptor(self.channel.clone(), self.settings.credentials.clone())
+        api::add_client::AddClient::with_interceptor(self.transport.clone(), self.settings.credentials.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 }
@@ -232,6 +274,10 @@ fn authority(host: &str) -> Outcome<(String, bool)> {
             Err(Failure::local("reading --host", "to use the socket of a local peer, name its folder with --config"))
         }
     }
+}
+
+fn needs_tls(authority: &str) -> Failure {
+    Failure::Network(format!("connect to {authority}: this address requires TLS; use --https"))
 }
 
 /// Describes why a connection failed, and what the user can do.

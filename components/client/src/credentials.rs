@@ -25,6 +25,10 @@ impl Credentials {
         self.0.is_none()
     }
 
+    pub(crate) fn header(&self) -> Option<&[u8]> {
+        self.0.as_ref().map(MetadataValue::as_encoded_bytes)
+    }
+
     fn of_header(value: &str) -> Outcome<Credentials> {
         let value = value.parse().map_err(|error| Failure::local("reading the credentials", error))?;
         Ok(Credentials(Some(value)))

@@ -15,6 +15,7 @@ pub mod download;
 mod failure;
 mod progress;
 pub mod tls;
+mod transport;
 pub mod upload;
 pub mod wait;
 
@@ -24,3 +25,4 @@ pub use failure::{Failure, Outcome};
 pub use pinfold_common::{Cid, Code, Error};
 pub use pinfold_proto::{api, types};
 pub use progress::{Activity, Progress};
+pub use transport::Transport;

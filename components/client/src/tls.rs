@@ -21,6 +21,7 @@ use tower::Service;
 /// Maximum time to find out whether a server uses TLS.
 const PROBE_DEADLINE: Duration = Duration::from_secs(5);
 const HTTPS_PORT: u16 = 443;
+const HTTP1: &[u8] = b"http/1.1";
 
 /// Which certificates a client accepts.
 #[derive(Clone, Debug)]
@@ -88,6 +89,12 @@ impl Connector {
         })
     }
 
+    pub(crate) fn for_http1(&self) -> ClientConfig {
+        let mut config = ClientConfig::clone(self.0.config());
+        config.alpn_protocols = vec![HTTP1.to_vec()];
+        config
+    }
+
     /// Returns the connector in the form that tonic needs.
     pub fn into_service(
         self,
@@ -101,7 +108,8 @@ impl Connector {
 
 impl From<ClientConfig> for Connector {
     fn from(mut config: ClientConfig) -> Connector {
-        config.alpn_protocols = vec![b"h2".to_vec()];
+        // A proxy without HTTP/2 would otherwise refuse the handshake.
+        config.alpn_protocols = vec![b"h2".to_vec(), HTTP1.to_vec()];
         Connector(TlsConnector::from(Arc::new(config)))
     }
 }

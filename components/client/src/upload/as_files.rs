@@ -1,5 +1,5 @@
-//! Sends the inputs as files, so that the peer builds the blocks. This is for peers with 0.3.0, for CAR files that the
-//! peer must complete, and for inputs whose names make it merge folders.
+//! Sends the inputs as files, so that the peer builds the blocks. This is for peers with 0.3.0, for proxies without
+//! HTTP/2, for CAR files that the peer must complete, and for inputs whose names make it merge folders.
 
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt as _;
@@ -42,7 +42,10 @@ pub async fn run(
     let (sender, receiver) = mpsc::channel(QUEUED_BATCHES);
     let preserved = Preserved { mode: options.preserve_mode, mtime: options.preserve_mtime };
     let first = api::AddRequest {
-        part: Some(add_request::Part::Options(api::AddOptions { progress: progress.is_watched(), ..options })),
+        part: Some(add_request::Part::Options(api::AddOptions {
+            progress: progress.is_watched() && client.has_http2(),
+            ..options
+        })),
     };
     let outbox = Outbox {
         sender: sender.clone(),
@@ -50,6 +53,7 @@ pub async fn run(
         batch_bytes: 0,
         progress: progress.clone(),
         read_bytes: 0,
+        sets_position: !client.has_http2(),
     };
 
     let mut left_out = LeftOut::default();
@@ -110,7 +114,9 @@ async fn receive(
                 Err(status) => end = Some(Err(status.into())),
             }
         }
-        progress.set_position(processed.finished_bytes + processed.file_bytes);
+        if client.has_http2() {
+            progress.set_position(processed.finished_bytes + processed.file_bytes);
+        }
         if !results.is_empty() {
             show(&results)?;
         }
@@ -189,6 +195,8 @@ struct Outbox {
     batch_bytes: usize,
     progress: Arc<dyn Progress>,
     read_bytes: u64,
+    /// Whether no progress arrives from the peer.
+    sets_position: bool,
 }
 
 impl Outbox {
@@ -210,6 +218,9 @@ impl Outbox {
 
     fn flush(&mut self) -> Outcome {
         self.progress.set_activity(Activity::SendingFiles(self.read_bytes));
+        if self.sets_position {
+            self.progress.set_position(self.read_bytes);
+        }
         self.batch_bytes = 0;
         let sent = self.sender.blocking_send(std::mem::take(&mut self.batch));
         sent.map_err(|_| Failure::Network("the gateway ended the upload".to_owned()))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
+use pinfold_common::model::phrases::HTTP2_FOR_PROXIES;
 use pinfold_common::size::size_text;
 use pinfold_common::{Code, Error};
 use pinfold_proto::api;
@@ -18,11 +19,14 @@ use super::tally::Tally;
 use crate::connection::Client;
 use crate::failure::{Failure, Outcome};
 use crate::progress::Activity;
+use crate::transport::PROXY_LIMITS;
 
 /// Time without progress after which an upload fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(3);
+/// From this size on, a user should know that an upload cannot be continued.
+const LARGE_BYTES: u64 = 64 * 1024 * 1024;
 
 pub enum Source<'a> {
     Files(Arc<Content>, Reading),
@@ -71,6 +75,15 @@ impl Sending {
         source: Source<'_>,
         tally: &mut Tally<'_>,
     ) -> Outcome<Option<(Uploaded, Summary)>> {
+        if !client.has_http2() {
+            if self.start.options.as_ref().is_some_and(|options| options.expected_bytes >= LARGE_BYTES) {
+                tally.progress.warn(&format!(
+                    "without HTTP/2 in the proxy, all content is sent, and an interrupted upload starts again; \
+                     {HTTP2_FOR_PROXIES}"
+                ));
+            }
+            return Ok(None);
+        }
         let (steps, rereadable, mut reading) = match source {
             Source::Files(content, reading) => {
                 (content.steps(reading), Some(content).filter(|content| content.can_be_read_again()), reading)
@@ -130,7 +143,9 @@ impl Sending {
                     let deadline = *tally.failing_since.get_or_insert(heard_at) + PATIENCE;
                     tally.progress.set_activity(Activity::Interrupted);
                     if !reconnect(client, &mut backoff, deadline).await {
-                        return Err(with_advice(failure, advice(may_be_pinned, can_continue == Some(true))));
+                        let failure = with_advice(failure, advice(may_be_pinned, can_continue == Some(true)));
+                        let may_be_limit = client.has_proxy() && !matches!(failure, Failure::Api(_));
+                        return Err(if may_be_limit { with_advice(failure, PROXY_LIMITS.to_owned()) } else { failure });
                     }
                 }
             }

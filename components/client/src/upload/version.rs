@@ -107,7 +107,7 @@ impl Publication {
         match sending.run(client, Source::Files(content.clone(), *reading), &mut tally).await? {
             Some((Uploaded::Published(name), summary)) => Ok((name, summary)),
             Some((Uploaded::Pinned(_), _)) => Err(Failure::local("reading the answer", "the name is missing")),
-            None => send_everything(client, publish.clone(), content).await,
+            None => send_everything(client, publish.clone(), content, tally.progress.as_ref()).await,
         }
     }
 }
@@ -137,8 +137,13 @@ fn check_single_root(path: &std::path::Path) -> Outcome {
     }
 }
 
-/// For a peer with 0.3.0, which takes no offers.
-async fn send_everything(client: &Client, publish: PublishName, content: &Arc<Content>) -> Outcome<(Name, Summary)> {
+/// For a peer with 0.3.0, and a proxy without HTTP/2. Neither takes offers.
+async fn send_everything(
+    client: &Client,
+    publish: PublishName,
+    content: &Arc<Content>,
+    progress: &dyn Progress,
+) -> Outcome<(Name, Summary)> {
     let (sender, receiver) = mpsc::channel(1);
     let first = UploadVersionRequest { publish: Some(publish), ..UploadVersionRequest::default() };
     let uploading = async {
@@ -155,6 +160,7 @@ async fn send_everything(client: &Client, publish: PublishName, content: &Arc<Co
                 Step::Batch(batch) => batch,
                 Step::Done(built) => break built,
             };
+            progress.set_position(batch.read_bytes);
             sent_bytes += batch.blocks.iter().map(|block| block.data.len() as u64).sum::<u64>();
             let blocks =
                 batch.blocks.into_iter().map(|block| VersionBlock { cid: block.cid.to_bytes(), data: block.data });

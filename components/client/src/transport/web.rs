@@ -1,0 +1,115 @@
+//! Makes calls as gRPC-web over HTTP/1.1. The replies begin only after the last request of a call.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _, stream};
+use http::header::{TE, VIA};
+use http::{HeaderValue, Request, Response};
+use http_body_util::BodyExt as _;
+use pinfold_common::Error;
+use pinfold_common::error::root_cause;
+use pinfold_common::model::phrases::HTTP2_FOR_PROXIES;
+use tokio::sync::oneshot;
+use tonic::Status;
+use tonic::body::Body;
+use tonic_web::{GrpcWebCall, GrpcWebClientService};
+use tower::{ServiceExt as _, service_fn};
+
+use super::PROXY_LIMITS;
+use crate::tls::Connector;
+
+/// The method whose requests depend on its replies.
+const DUPLEX: &str = "/pinfold.api.v1.Add/Upload";
+const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+/// HTTP/1.1 has no pings, so TCP must notice a dead line.
+const KEEP_ALIVE: Duration = Duration::from_secs(20);
+
+#[derive(Clone)]
+pub struct Web {
+    client: reqwest::Client,
+    origin: Arc<str>,
+    /// Maximum time from the end of a request to the beginning of its response.
+    timeout: Option<Duration>,
+}
+
+impl Web {
+    pub fn new(authority: &str, tls: Option<&Connector>, timeout: Option<Duration>) -> Result<Web, String> {
+        let mut builder = reqwest::Client::builder()
+            .no_proxy()
+            .http1_only()
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(CONNECT_DEADLINE)
+            .tcp_keepalive(KEEP_ALIVE);
+        // By default, an upload would fail when the peer takes no data for 30 seconds.
+        #[cfg(target_os = "linux")]
+        {
+            builder = builder.tcp_user_timeout(None);
+        }
+        if let Some(connector) = tls {
+            builder = builder.use_preconfigured_tls(connector.for_http1());
+        }
+        let origin = format!("{}://{authority}", if tls.is_some() { "https" } else { "http" });
+        Ok(Web { client: builder.build().map_err(|error| error.to_string())?, origin: origin.into(), timeout })
+    }
+
+    pub async fn send(self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        if request.uri().path() == DUPLEX {
+            return Err(Error::rejected(format!("this call needs a proxy with HTTP/2; {HTTP2_FOR_PROXIES}")).into());
+        }
+        let service = GrpcWebClientService::new(service_fn(move |request| self.clone().post(request)));
+        Ok(service.oneshot(request).await?.map(Body::new))
+    }
+
+    async fn post(self, request: Request<GrpcWebCall<Body>>) -> Result<Response<reqwest::Body>, Status> {
+        let (mut head, body) = request.into_parts();
+        head.headers.remove(TE);
+        // Tells the peer about the proxy, which may not do so itself.
+        head.headers.insert(VIA, HeaderValue::from_static("1.1 proxy"));
+        let (end, has_ended) = oneshot::channel();
+        let body = reqwest::Body::wrap_stream(unless_cancelled(Body::new(body), end));
+        let sending =
+            self.client.post(format!("{}{}", self.origin, head.uri.path())).headers(head.headers).body(body).send();
+        let expiry = async {
+            let _ = has_ended.await;
+            tokio::time::sleep(self.timeout.unwrap_or(Duration::MAX)).await;
+        };
+        tokio::select! {
+            response = sending => response.map(Response::from).map_err(broken),
+            () = expiry => Err(Status::cancelled(tonic::TimeoutExpired(()).to_string())),
+        }
+    }
+}
+
+/// Ends with an error if nobody waits for the response any more. After a proper end, the peer would pin a truncated file.
+fn unless_cancelled(body: Body, end: oneshot::Sender<()>) -> impl Stream<Item = Result<Bytes, Status>> + Send {
+    let last = async move { end.send(()).map(|()| Bytes::new()).map_err(|()| Status::cancelled("cancelled")) };
+    body.into_data_stream().chain(stream::once(last))
+}
+
+fn broken(error: reqwest::Error) -> Status {
+    let cause = root_cause(&error).to_string();
+    let mut status = if error.is_connect() {
+        Status::unavailable(cause)
+    } else {
+        Status::unknown(format!("{cause}; {PROXY_LIMITS}"))
+    };
+    status.set_source(Arc::new(error));
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_request_of_a_cancelled_call_has_no_proper_end() {
+        for is_awaited in [true, false] {
+            let (end, has_ended) = oneshot::channel();
+            let _caller = is_awaited.then_some(has_ended);
+            let pieces: Vec<_> = unless_cancelled(Body::new("a".to_owned()), end).collect().await;
+            assert_eq!(pieces.iter().all(Result::is_ok), is_awaited);
+        }
+    }
+}
