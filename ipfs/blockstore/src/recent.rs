@@ -8,7 +8,7 @@ use moka::sync::Cache;
 use pinfold_base::Cid;
 
 /// Maximum total size of the small blocks.
-const MAX_BYTES: u64 = 32 * 1024 * 1024;
+const MAX_BYTES: usize = 32 * 1024 * 1024;
 /// Maximum size of a small block. Larger ones belong to large files, which would fill the cache.
 const MAX_SMALL_BYTES: u64 = 64 * 1024;
 /// Approximate memory of an entry without its data.
@@ -24,7 +24,13 @@ impl Default for RecentBlocks {
         let size = |_: &Cid, block: &Verified| {
             u32::try_from(block.data().len()).unwrap_or(u32::MAX).saturating_add(ENTRY_BYTES)
         };
-        RecentBlocks(Cache::builder().max_capacity(MAX_BYTES).weigher(size).time_to_live(LIFETIME).build())
+        RecentBlocks(
+            Cache::builder()
+                .max_capacity(pinfold_base::cgroup::budget(MAX_BYTES) as u64)
+                .weigher(size)
+                .time_to_live(LIFETIME)
+                .build(),
+        )
     }
 }
 

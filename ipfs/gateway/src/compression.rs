@@ -16,7 +16,7 @@ use tokio::time::timeout;
 /// Limits of the size of the files that are compressed.
 const MIN_BYTES: u64 = 256;
 const MAX_BYTES: u64 = 16 * 1024 * 1024;
-const MAX_CACHED_BYTES: u64 = 32 * 1024 * 1024;
+const MAX_CACHED_BYTES: usize = 32 * 1024 * 1024;
 /// Time for which a compressed file is kept. A denylist that blocks one of its inner blocks applies only afterwards.
 const CACHE_TIME: Duration = Duration::from_secs(30);
 const PARALLEL_FILES: usize = 4;
@@ -31,7 +31,11 @@ pub struct Compressor {
 impl Compressor {
     pub fn new() -> Compressor {
         let weight = |_: &Cid, data: &Bytes| u32::try_from(data.len() + MIN_BYTES as usize).unwrap_or(u32::MAX);
-        let cache = Cache::builder().max_capacity(MAX_CACHED_BYTES).weigher(weight).time_to_live(CACHE_TIME).build();
+        let cache = Cache::builder()
+            .max_capacity(pinfold_base::cgroup::budget(MAX_CACHED_BYTES) as u64)
+            .weigher(weight)
+            .time_to_live(CACHE_TIME)
+            .build();
         Compressor { cache, turns: Arc::new(Semaphore::new(PARALLEL_FILES)) }
     }
 

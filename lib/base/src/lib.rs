@@ -4,6 +4,7 @@
 pub mod address;
 pub mod backoff;
 pub mod byte_rate;
+pub mod cgroup;
 pub mod content_address;
 pub mod disk;
 pub mod domain;

@@ -44,7 +44,7 @@ struct Reader {
 
 impl Default for MemoryLimit {
     fn default() -> MemoryLimit {
-        MemoryLimit::new(DEFAULT_MAX_BYTES)
+        MemoryLimit::new(crate::cgroup::budget(DEFAULT_MAX_BYTES))
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use pinfold_base::cgroup;
 use pinfold_common::memory::held;
 use pinfold_common::{Code, Error, Result};
 use tokio::sync::Semaphore;
@@ -33,10 +34,11 @@ pub struct MemoryLimits {
 
 impl Default for MemoryLimits {
     fn default() -> MemoryLimits {
+        let total_bytes = cgroup::budget(768 << 20);
         MemoryLimits {
-            upload_bytes: 256 << 20,
-            total_bytes: 768 << 20,
-            block_bytes: 256 << 20,
+            upload_bytes: total_bytes.min(256 << 20),
+            total_bytes,
+            block_bytes: cgroup::budget(256 << 20),
             wait: Duration::from_secs(60),
         }
     }
