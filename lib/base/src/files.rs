@@ -20,6 +20,7 @@ const OTHERS_ENTER: u32 = 0o001;
 const NOT_OWNER: u32 = 0o077;
 /// The sticky bit, which marks folders that several users share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
+const SET_GROUP: u32 = 0o2000;
 
 /// Replaces a file atomically: readers see either the old content or the new one, even after a power failure.
 pub fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
@@ -107,8 +108,13 @@ pub fn protect_folder(folder: &Path) {
 
 /// Lets only the owner access a folder. Returns the old mode if it was different.
 fn restrict(folder: &Path) -> io::Result<Option<u32>> {
-    let mode = std::fs::metadata(folder)?.permissions().mode() & 0o7777;
-    if mode & NOT_OWNER == 0 {
+    let metadata = std::fs::metadata(folder)?;
+    let mode = metadata.permissions().mode() & 0o7777;
+    // Kubernetes leaves a volume to root, and gives it to the group of the pod. The pod has no other users.
+    let is_volume = std::os::unix::fs::MetadataExt::uid(&metadata) == 0
+        && mode & SET_GROUP != 0
+        && !rustix::process::geteuid().is_root();
+    if mode & NOT_OWNER == 0 || is_volume {
         return Ok(None);
     }
     if mode & STICKY != 0 {
