@@ -32,6 +32,14 @@ systemctl reload pinfold
 eventually in_journal consensus-svc warning 'take effect after a restart: cluster.peername$'
 [ "$(pgrep -u pinfold)" = "$before" ]
 
+# A frozen service is restarted, and no other one.
+consensus=$(pgrep -u pinfold -x consensus-svc)
+kill -STOP "$consensus"
+eventually in_journal ctl warning 'consensus-svc: is frozen'
+eventually ctl health ready
+[ "$(pgrep -u pinfold -x ipfs-connector)" = "$connector" ]
+[ "$(systemctl show -P OOMPolicy pinfold)" = continue ]
+
 # The units of the individual services replace the unit of the whole peer. They use the same data.
 systemctl start pinfold.target
 [ "$(systemctl is-active pinfold)" = inactive ]

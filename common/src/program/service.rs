@@ -2,8 +2,10 @@
 
 use std::fmt::Display;
 use std::future::Future;
+use std::io::Write as _;
 use std::os::fd::AsFd as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::AsyncReadExt as _;
@@ -33,6 +35,10 @@ pub const EXIT_NOT_LEFT: u8 = 79;
 /// configuration, because `ctl` has already done so. If a service fails, it also writes the reason to standard output,
 /// where `ctl` reads it. Standard input is a pipe that `ctl` keeps open, so that a service notices the end of `ctl`.
 pub const SUPERVISED: &str = "PINFOLD_SUPERVISED";
+
+/// Environment variable with which `ctl` asks for an empty line on standard output at each [`HEARTBEAT_INTERVAL`].
+pub const HEARTBEATS: &str = "PINFOLD_HEARTBEATS";
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// With `--check-config`, lines on standard error that begin like this describe settings that have no effect.
 pub const WARNING: &str = "warning: ";
@@ -201,8 +207,18 @@ where
         if is_supervised() {
             tokio::spawn(end_with_ctl());
         }
+        if std::env::var_os(HEARTBEATS).is_some() {
+            tokio::spawn(send_heartbeats());
+        }
         work(shutdown).await
     })?
+}
+
+/// Shows `ctl` that the runtime still runs tasks.
+async fn send_heartbeats() {
+    while std::io::stdout().write_all(b"\n").is_ok() {
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+    }
 }
 
 /// Ends this process when `ctl` has ended without stopping it, for example because of SIGKILL. Otherwise, this process

@@ -16,6 +16,7 @@ use super::config;
 use crate::cli::Global;
 use crate::client::{Failure, Outcome};
 use crate::local::Programs;
+use crate::local::frozen::restart_frozen;
 use crate::local::peer::Peer;
 use crate::local::service::MessageHandler;
 
@@ -49,7 +50,7 @@ pub async fn run(global: &Global, arguments: Daemon) -> Outcome {
         telemetry::init(ServiceKind::Ctl, &telemetry).map_err(|error| Failure::local("starting the log", error))?;
     tokio::spawn(systemd::feed_watchdog());
     let on_message: MessageHandler = Arc::new(|service, message| tracing::warn!("{service}: {message}"));
-    let peer = Peer::start(&folder, &Programs::find(), &arguments.bootstrap, on_message).map_err(|error| {
+    let peer = Peer::start(&folder, &Programs::find(), &arguments.bootstrap, on_message.clone()).map_err(|error| {
         tracing::error!("cannot start the peer: {error}");
         Failure::Exit(if error.is_refusal { EXIT_REFUSED } else { 1 })
     })?;
@@ -64,6 +65,7 @@ pub async fn run(global: &Global, arguments: Daemon) -> Outcome {
     let refusal = tokio::select! {
         refusal = watch(&peer) => Some(refusal),
         () = reload_on_hangup(&peer, hangups) => None,
+        never = restart_frozen(&peer, &on_message) => match never {},
     };
     tracing::info!("stopping");
     match &refusal {

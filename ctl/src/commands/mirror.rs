@@ -19,6 +19,7 @@ use super::{init, up};
 use crate::cli::{self, Encoding, Global};
 use crate::client::{Client, Failure, Outcome};
 use crate::local::cluster::{Cluster, Ipfs, Options, PortPlan};
+use crate::local::frozen::restart_frozen;
 use crate::local::network::Network;
 use crate::local::service::MessageHandler;
 use crate::local::{LocalError, Programs};
@@ -89,7 +90,7 @@ pub async fn run(global: &Global, arguments: Mirror) -> Outcome {
         settings,
     };
     let on_message: MessageHandler = Arc::new(|service, message| output::note(format_args!("{service}: {message}")));
-    let cluster = Cluster::start(options, on_message).await.map_err(failed)?;
+    let cluster = Cluster::start(options, on_message.clone()).await.map_err(failed)?;
 
     let work = async {
         cluster.wait_ready(up::READY_DEADLINE, |_, _| {}).await.map_err(failed)?;
@@ -104,7 +105,10 @@ pub async fn run(global: &Global, arguments: Mirror) -> Outcome {
             size_text(arguments.space),
             cluster.options.folder.display()
         ))?;
-        watch(&client).await
+        tokio::select! {
+            outcome = watch(&client) => outcome,
+            never = restart_frozen(peer, &on_message) => match never {},
+        }
     };
     let outcome = shutdown.race(work).await.unwrap_or(Ok(()));
     cluster.stop().await;

@@ -3,6 +3,7 @@
 
 pub mod as_kubo;
 pub mod cluster;
+pub mod frozen;
 pub mod kubo;
 pub mod network;
 pub mod peer;

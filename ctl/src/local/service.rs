@@ -10,14 +10,15 @@ use std::time::{Duration, Instant};
 use pinfold_common::backoff::Backoff;
 use pinfold_common::files::PRIVATE;
 use pinfold_common::machine::rotating_file::{Limits, RotatingFile};
-use pinfold_common::program::service::{EXIT_REFUSED, EXIT_REMOVED, SUPERVISED};
+use pinfold_common::program::service::{EXIT_REFUSED, EXIT_REMOVED, HEARTBEATS, SUPERVISED};
 use pinfold_common::program::systemd;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::telemetry::output::{JOURNAL_STREAM, journal_stream_for, stream_id};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt as _;
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStdout, Command};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 
 use super::{LocalError, Result};
 
@@ -55,7 +56,7 @@ pub enum Log {
 /// Limits of the files for captured output.
 const CAPTURED: Limits = Limits { max_bytes: 10_000_000, keep: 1 };
 /// Maximum length of the reason that a service reports for its failure.
-const MAX_REASON_BYTES: u64 = 16 << 10;
+const MAX_REASON_BYTES: usize = 16 << 10;
 /// Maximum time to read the reason after the process has ended.
 const REASON_DEADLINE: Duration = Duration::from_secs(1);
 
@@ -118,6 +119,7 @@ pub struct Service {
     state: watch::Receiver<State>,
     exit_code: watch::Receiver<Option<i32>>,
     failure: watch::Receiver<Option<String>>,
+    heartbeats: watch::Receiver<u64>,
     requests: mpsc::Sender<Request>,
     shutdown: Shutdown,
 }
@@ -130,6 +132,7 @@ impl Service {
         let (state_sender, state) = watch::channel(State::Starting);
         let (exit_sender, exit_code) = watch::channel(None);
         let (failure_sender, failure) = watch::channel(None);
+        let (heartbeat_sender, heartbeats) = watch::channel(0);
         let (requests, receiver) = mpsc::channel(4);
         let shutdown = Shutdown::new();
         let supervisor = Supervisor {
@@ -137,11 +140,12 @@ impl Service {
             state: state_sender,
             exit_code: exit_sender,
             failure: failure_sender,
+            heartbeats: heartbeat_sender,
             requests: receiver,
             on_message,
         };
         tokio::spawn(supervisor.run(shutdown.clone()));
-        Service { spec, state, exit_code, failure, requests, shutdown }
+        Service { spec, state, exit_code, failure, heartbeats, requests, shutdown }
     }
 
     pub fn name(&self) -> &str {
@@ -159,6 +163,11 @@ impl Service {
     /// Returns the reason that the process has reported for its last failure.
     pub fn failure(&self) -> Option<String> {
         self.failure.borrow().clone()
+    }
+
+    /// Returns the number of heartbeats that the current process has sent.
+    pub fn heartbeats(&self) -> u64 {
+        *self.heartbeats.borrow()
     }
 
     pub fn state(&self) -> State {
@@ -228,6 +237,7 @@ struct Supervisor {
     state: watch::Sender<State>,
     exit_code: watch::Sender<Option<i32>>,
     failure: watch::Sender<Option<String>>,
+    heartbeats: watch::Sender<u64>,
     requests: mpsc::Receiver<Request>,
     on_message: MessageHandler,
 }
@@ -311,13 +321,15 @@ impl Supervisor {
         let _running_pid = RunningPid::new(&child);
         // A service ends when this pipe is closed. Keep the pipe here, because `Child::wait` would close it.
         let _input = child.stdin.take();
+        self.heartbeats.send_replace(0);
+        let output = tokio::spawn(read_output(child.stdout.take(), self.heartbeats.clone()));
         if let Some(pid) = child.id() {
             self.state.send_replace(State::Running { pid });
         }
         loop {
             tokio::select! {
                 status = child.wait() => {
-                    self.read_failure(&mut child).await;
+                    self.read_failure(output).await;
                     return exit_reason(status);
                 }
                 () = shutdown.triggered() => {
@@ -336,6 +348,7 @@ impl Supervisor {
                     }
                     Some(Request::Stop(deadline)) => {
                         self.terminate(&mut child, deadline).await;
+                        self.read_failure(output).await;
                         self.state.send_replace(State::Stopped);
                         return ExitReason::Stopped;
                     }
@@ -363,7 +376,7 @@ impl Supervisor {
             .kill_on_drop(true);
         match &self.spec.log {
             Log::Stderr | Log::OwnFile(_) => {
-                command.stdin(Stdio::piped()).stdout(Stdio::piped()).env(SUPERVISED, "ctl");
+                command.stdin(Stdio::piped()).stdout(Stdio::piped()).env(SUPERVISED, "ctl").env(HEARTBEATS, "1");
                 // If the journal cannot be reached, the service logs under the name of this program.
                 if let Ok(Some(stream)) = journal_stream_for(&self.spec.name) {
                     command.env(JOURNAL_STREAM, stream_id(&stream)?).stderr(OwnedFd::from(stream));
@@ -381,13 +394,10 @@ impl Supervisor {
     }
 
     /// Reads the reason that a service writes to standard output when it fails.
-    async fn read_failure(&self, child: &mut Child) {
-        let Some(output) = child.stdout.take() else { return };
-        let mut text = String::new();
-        let mut output = output.take(MAX_REASON_BYTES);
-        let reading = output.read_to_string(&mut text);
+    async fn read_failure(&self, output: JoinHandle<String>) {
         // If the reason does not arrive in time, operators still find it in the log.
-        let _ = tokio::time::timeout(REASON_DEADLINE, reading).await;
+        let text =
+            tokio::time::timeout(REASON_DEADLINE, output).await.ok().and_then(|read| read.ok()).unwrap_or_default();
         let reason = text.trim();
         self.failure.send_replace((!reason.is_empty()).then(|| reason.to_owned()));
     }
@@ -405,13 +415,23 @@ impl Supervisor {
                 child.wait().await
             }
         };
-        self.read_failure(child).await;
         self.exit_code.send_replace(status.ok().and_then(|status| status.code()));
     }
 
     fn report(&self, message: &str) {
         (self.on_message)(&self.spec.name, message);
     }
+}
+
+/// Counts the heartbeats of a service until it ends, and returns what else it has written.
+async fn read_output(output: Option<ChildStdout>, heartbeats: watch::Sender<u64>) -> String {
+    let Some(mut output) = output else { return String::new() };
+    let mut text = Vec::new();
+    while output.read_buf(&mut text).await.is_ok_and(|bytes| bytes > 0) {
+        heartbeats.send_modify(|count| *count += 1);
+        text.truncate(if text.trim_ascii().is_empty() { 0 } else { MAX_REASON_BYTES });
+    }
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 fn exit_reason(status: std::io::Result<ExitStatus>) -> ExitReason {
