@@ -1,5 +1,8 @@
 //! `ctl daemon`: runs the four services of one peer in the foreground.
 
+mod repair;
+
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,12 +37,15 @@ pub struct Daemon {
     /// ipfs-cluster-service
     #[arg(short = 'u', long)]
     pub upgrade: bool,
+    /// For containers: keep the peer stopped while this file exists, and keep running if the peer refuses to start
+    #[arg(long, value_name = "FILE", env = "PINFOLD_REPAIR_FILE")]
+    pub repair_file: Option<PathBuf>,
 }
 
 pub async fn run(global: &Global, arguments: Daemon) -> Outcome {
     let shutdown = Shutdown::new();
     let watching = shutdown.on_signals().and_then(|()| Hangups::new(&shutdown));
-    let hangups = watching.map_err(|error| Failure::local("watching signals", error))?;
+    let mut hangups = watching.map_err(|error| Failure::local("watching signals", error))?;
     let args = config::own_args(global);
     let folder = config::own_folder(global)?;
     let configured = File::load(&args).and_then(|file| file.telemetry(ServiceKind::Ctl));
@@ -49,8 +55,27 @@ pub async fn run(global: &Global, arguments: Daemon) -> Outcome {
     let _telemetry =
         telemetry::init(ServiceKind::Ctl, &telemetry).map_err(|error| Failure::local("starting the log", error))?;
     tokio::spawn(systemd::feed_watchdog());
+
+    let Some(file) = &arguments.repair_file else { return run_peer(&folder, &arguments, &mut hangups).await };
+    loop {
+        shutdown.race(repair::wait_for_end(file)).await;
+        if shutdown.is_triggered() {
+            return Ok(());
+        }
+        let outcome = run_peer(&folder, &arguments, &mut hangups).await;
+        if shutdown.is_triggered() {
+            return outcome;
+        }
+        if outcome.is_err() {
+            shutdown.race(repair::pause(file)).await;
+        }
+    }
+}
+
+/// Runs the peer until a signal, a refusal or a repair stops it.
+async fn run_peer(folder: &Path, arguments: &Daemon, hangups: &mut Hangups) -> Outcome {
     let on_message: MessageHandler = Arc::new(|service, message| tracing::warn!("{service}: {message}"));
-    let peer = Peer::start(&folder, &Programs::find(), &arguments.bootstrap, on_message.clone()).map_err(|error| {
+    let peer = Peer::start(folder, &Programs::find(), &arguments.bootstrap, on_message.clone()).map_err(|error| {
         tracing::error!("cannot start the peer: {error}");
         Failure::Exit(if error.is_refusal { EXIT_REFUSED } else { 1 })
     })?;
@@ -66,6 +91,10 @@ pub async fn run(global: &Global, arguments: Daemon) -> Outcome {
         refusal = watch(&peer) => Some(refusal),
         () = reload_on_hangup(&peer, hangups) => None,
         never = restart_frozen(&peer, &on_message) => match never {},
+        () = repair::requested(arguments.repair_file.as_deref()) => {
+            peer.stop_without_leaving().await;
+            return Ok(());
+        }
     };
     tracing::info!("stopping");
     match &refusal {
@@ -91,7 +120,7 @@ struct Refusal {
 }
 
 /// Forwards SIGHUP to the services, which then reload their configuration. Returns on shutdown.
-async fn reload_on_hangup(peer: &Peer, mut hangups: Hangups) {
+async fn reload_on_hangup(peer: &Peer, hangups: &mut Hangups) {
     while hangups.next().await.is_some() {
         for service in peer.services() {
             if let Err(error) = service.signal(Signal::HUP) {
