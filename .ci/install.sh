@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Installs the programs of `make check` and `make test-full` that this machine lacks, and sets PATH and NODE_PATH for them.
-# Source it as root. Everything that Debian lacks goes to /opt/pinfold-ci.
+# Source it as root. Everything that Debian lacks goes to /opt/pinfold-ci. With PINFOLD_CHAOS=all, it also installs the
+# programs of `make chaos`.
 tools=/opt/pinfold-ci
 # The folder `first` has links to the programs that must take precedence over other versions on this machine.
 export PATH="$tools/first:$PATH:$tools/bin" NODE_PATH="$tools/npm/node_modules"
@@ -31,6 +32,7 @@ mapfile -t missing < <(
   missing_packages cargo-deny=cargo-deny actionlint=actionlint kubectl=kubernetes-client ipfs=kubo \
     weed=seaweedfs go=go docker-compose=docker-compose caddy=caddy traefik=traefik
   has_node node || has_node "$tools/bin/node" || echo nodejs=22
+  [ -z "${PINFOLD_CHAOS:-}" ] || missing_packages kube-apiserver=kubernetes-server=1.34 etcd=etcd
 )
 if [ ${#missing[@]} -gt 0 ] && command -v micromamba >/dev/null; then
   # `create` would refuse or empty a folder that exists. This file makes it an environment to which `install` can add.

@@ -35,7 +35,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - shell: bash
         run: |
-          source .ci/install.sh
+          PINFOLD_CHAOS=all source .ci/install.sh
           make chaos
       - uses: actions/upload-artifact@v5
         if: failure()

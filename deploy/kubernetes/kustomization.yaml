@@ -17,7 +17,7 @@ resources:
 images:
   - name: pinfold
     newName: pinfold
-    newTag: latest
+    newTag: 0.5.0
 
 configMapGenerator:
   - name: pinfold

@@ -10,6 +10,18 @@ spec:
     - {name: api, port: 9094, targetPort: api}
     - {name: gateway, port: 8080, targetPort: gateway}
 ---
+# The IPFS gateways, for websites. A peer without a majority is not ready, but still serves content.
+apiVersion: v1
+kind: Service
+metadata:
+  name: pinfold-gateway
+  labels: {app.kubernetes.io/name: pinfold}
+spec:
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: pinfold}
+  ports:
+    - {name: gateway, port: 8080, targetPort: gateway}
+---
 # Gives each peer a name, through which the other peers reach it.
 apiVersion: v1
 kind: Service

@@ -8,6 +8,8 @@ spec:
   serviceName: pinfold-peers
   # After an outage, all peers must start at once: none becomes ready without a majority.
   podManagementPolicy: Parallel
+  # An update waits this long after each pod, because DNS may still give its old address to some peers.
+  minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: pinfold}
   template:
@@ -17,7 +19,7 @@ spec:
       # Kubernetes would set variables such as PINFOLD_PORT.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 90
+      terminationGracePeriodSeconds: 95
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -78,6 +80,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: CLUSTER_ANNOUNCEMULTIADDRESS
               value: /dns4/$(CLUSTER_PEERNAME).pinfold-peers/tcp/9096
+            # While this file exists, the container runs without its peer.
+            - name: PINFOLD_REPAIR_FILE
+              value: /tmp/repair
           ports:
             - {name: api, containerPort: 9094}
             - {name: consensus, containerPort: 9096}
@@ -92,13 +97,12 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
-          # Says only whether the gateway answers. A peer that waits for others must not be restarted.
-          livenessProbe:
-            httpGet: {path: /health, port: api}
-            initialDelaySeconds: 30
-            periodSeconds: 20
-            timeoutSeconds: 10
-            failureThreshold: 6
+          # There is no liveness probe: ctl restarts a frozen service, and can tell it from a slow start or a repair.
+          lifecycle:
+            # Requests arrive until all nodes know that the pod is ending.
+            preStop:
+              exec: {command: [sleep, "5"]}
+          # The peer fits its buffers to a limit on memory. If you add one, allow at least 1Gi.
           resources:
             requests: {cpu: 250m, memory: 512Mi}
           securityContext: *restricted

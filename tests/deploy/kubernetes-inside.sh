@@ -88,7 +88,7 @@ for number in 0 1 2; do create_pod $number; done
 for number in 0 1 2; do start_pod $number; done
 for number in 0 1 2; do eventually is_ready $number; done
 
-# The liveness probe needs no credentials. All other requests need them.
+# The health check needs no credentials. All other requests need them.
 curl -fsS http://10.77.0.11:9094/health
 if curl -fsS http://10.77.0.11:9094/id; then exit 1; fi
 has_peers 3

@@ -17,6 +17,8 @@ kubectl kustomize "$copy/kubernetes-embedded" > "$work/embedded.yaml"
 sed -i 's/^#components:/components:/' "$work/kustomization.yaml"
 kubectl kustomize "$work" | diff - "$work/embedded.yaml" || fail "the component differs from kubernetes-embedded"
 if grep -q ipfs/kubo "$work/embedded.yaml"; then fail "the pods with embedded nodes run Kubo"; fi
+grep -q "image: pinfold:$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)$" "$work/embedded.yaml" \
+  || fail "newTag in kustomization.yaml is not the version of this release"
 # Converts the manifests to JSON.
 kubectl annotate --local -f "$work/embedded.yaml" checked=yes -o json > "$work/manifests.json"
 

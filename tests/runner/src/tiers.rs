@@ -108,12 +108,14 @@ impl Tiers {
     pub fn check(&self, tests: &[Test]) -> Result<()> {
         let mut problems = Vec::new();
         for test in tests {
-            let is_manual = self.lists(Section::Manual, test);
+            let is_listed_apart = self.lists(Section::Manual, test)
+                || self.contains(Tier::Chaos, test)
+                || self.contains(Tier::Upgrade, test);
             if test.is_ignored {
-                if !is_manual && !self.contains(Tier::Chaos, test) && !self.contains(Tier::Upgrade, test) {
+                if !is_listed_apart {
                     problems.push(format!("{} has #[ignore], but is not in [chaos], [upgrade] or [manual]", test.name));
                 }
-            } else if self.regular_section(test).is_none() && !(is_manual && test.kind == Kind::Script) {
+            } else if self.regular_section(test).is_none() && !(is_listed_apart && test.kind == Kind::Script) {
                 problems.push(format!("{} is not in [quick], [core] or [full]", test.name));
             }
         }
