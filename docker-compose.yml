@@ -15,6 +15,7 @@ x-service: &service
       PROFILE: ${PROFILE:-release}
       CARGO_FLAGS: ${CARGO_FLAGS:-}
   restart: unless-stopped
+  logging: {driver: json-file, options: {max-size: 20m, max-file: "5"}}
   stop_grace_period: 25s
   depends_on:
     init:

@@ -7,6 +7,7 @@ services:
     build:
       context: ..
     restart: unless-stopped
+    logging: {driver: json-file, options: {max-size: 20m, max-file: "5"}}
     stop_grace_period: 90s
     environment:
       CLUSTER_PEERNAME: ${PEERNAME:-}

@@ -5,6 +5,7 @@ version: "3.8"
 x-kubo: &kubo
   image: ${KUBO_IMAGE:-ipfs/kubo:v0.42.0}
   restart: unless-stopped
+  logging: {driver: json-file, options: {max-size: 20m, max-file: "5"}}
   # No IPFS_PROFILE: "server" forbids connections to private addresses, such as those of other containers.
 
 x-storage: &storage ./deploy/kubernetes/kubo-storage.sh:/container-init.d/storage.sh:ro

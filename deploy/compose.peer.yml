@@ -10,6 +10,7 @@ services:
   kubo:
     image: ${KUBO_IMAGE:-ipfs/kubo:v0.42.0}
     restart: unless-stopped
+    logging: {driver: json-file, options: {max-size: 20m, max-file: "5"}}
     environment:
       # Set it to "server" if all machines have public addresses. That profile forbids connections to private ones.
       IPFS_PROFILE: ${IPFS_PROFILE:-}
@@ -25,6 +26,7 @@ services:
     build:
       context: ..
     restart: unless-stopped
+    logging: {driver: json-file, options: {max-size: 20m, max-file: "5"}}
     stop_grace_period: 90s
     depends_on: [kubo]
     environment:
