@@ -18,6 +18,8 @@ pinfold:
     pinfold_programs: ../../target/release
     # Create it with `openssl rand -hex 32`, and keep it in a vault.
     pinfold_secret: ""
+    # Restart a peer only if all pins stay readable meanwhile, and the others have a majority.
+    pinfold_only_safe_restarts: true
     # Options of `ctl init`, for new peers only.
     pinfold_new_peer: --ipfs embedded
     # These settings apply to existing peers too.

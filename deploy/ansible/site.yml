@@ -4,7 +4,7 @@
 - name: Run a Pinfold cluster
   hosts: pinfold
   become: true
-  # A host is done when its peer is ready. The others keep the cluster running meanwhile.
+  # While one peer restarts, the others keep the cluster running.
   serial: 1
   max_fail_percentage: 0
   roles:

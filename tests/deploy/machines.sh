@@ -79,6 +79,15 @@ start_machine() {
   eventually on "$name" systemctl is-active systemd-journald
 }
 
+start_machines() {
+  local number
+  ip link set lo up
+  ip link add machines type bridge
+  ip addr add 10.0.0.100/24 dev machines
+  ip link set machines up
+  for number in 1 2 3; do start_machine "${machines[number - 1]}" "10.0.0.$number"; done
+}
+
 # Builds the Debian package as $work/pinfold_1.0.0_amd64.deb, which is the name in the guides on every architecture.
 build_package() {
   strip_programs "$work/programs"
@@ -100,17 +109,13 @@ read_blocks() {
 
 # Starts the machines, and runs all blocks of the guide $1 in their order. $2 is the answer to every question for a password.
 run_guide() {
-  local guide=$1 number name
+  local guide=$1 name
   mkdir "$work/client"
   mkfifo "$work/keyboard"
   read_blocks "$guide" "${2:-}"
   [ "$(ls "$work/blocks" | wc -l)" -ge 5 ] || fail "$guide has fewer commands than expected"
 
-  ip link set lo up
-  ip link add machines type bridge
-  ip addr add 10.0.0.100/24 dev machines
-  ip link set machines up
-  for number in 1 2 3; do start_machine "${machines[number - 1]}" "10.0.0.$number"; done
+  start_machines
   for name in "${machines[@]}" client; do prepare "$name"; done
   run_blocks
 }

@@ -24,3 +24,12 @@ pinfold_other_hosts: "{{ groups['pinfold'] | reject('equalto', pinfold_first_hos
 
 # Lets a first host without state found a cluster, whatever the other hosts have
 pinfold_found: false
+
+# The IP address or DNS name that a new peer announces. If it is empty or loopback, the peer finds its address itself.
+pinfold_address: "{{ ansible_host | default('') }}"
+
+# Stops the play before a restart during which pins would be unreadable, or the cluster would lack its majority
+pinfold_only_safe_restarts: false
+
+# Maximum time for a peer to become ready
+pinfold_ready_seconds: 1800

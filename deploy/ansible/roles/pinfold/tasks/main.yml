@@ -40,12 +40,26 @@
     mode: "0700"
   loop: "{{ pinfold_folders }}"
 
+# Ansible would put a variable of the environment on a command line, where all users of the host can see it.
 - name: Create the configuration and the identity of the peer
   ansible.builtin.command:
-    cmd: runuser -u pinfold -- /usr/local/bin/ctl --config /var/lib/pinfold init --if-missing {{ pinfold_new_peer }}
+    cmd: >-
+      runuser -u pinfold -- sh -c 'read -r CLUSTER_SECRET && export CLUSTER_SECRET && exec "$@"' sh
+      /usr/local/bin/ctl --config /var/lib/pinfold init --if-missing
+      {{ '' if pinfold_address is match('(|localhost|127[.].*|::1)$') else pinfold_announce }} {{ pinfold_new_peer }}
+    stdin: "{{ pinfold_secret }}"
     creates: /var/lib/pinfold/service.json
-  environment:
-    CLUSTER_SECRET: "{{ pinfold_secret }}"
+  vars:
+    pinfold_protocol: "{{ 'ip6' if ':' in pinfold_address else 'ip4' if pinfold_address is match('[0-9.]+$') else 'dns4' }}"
+    pinfold_announce: --set cluster.announce_multiaddress=/{{ pinfold_protocol }}/{{ pinfold_address }}/tcp/9096
+  no_log: true
+  register: pinfold_created_peer
+  failed_when: false
+
+- name: Say why the configuration was not created
+  ansible.builtin.fail:
+    msg: "{{ pinfold_created_peer.stderr | default(pinfold_created_peer.msg, true) }}"
+  when: pinfold_created_peer.rc | default(0) != 0
 
 - name: Read the identity of the first peer
   ansible.builtin.command: sed -n 's/.*"id". *"\([^"]*\)".*/\1/p' /var/lib/pinfold/identity.json
@@ -82,9 +96,13 @@
     mode: "0600"
     content: |
       # Written by Ansible.
-      PINFOLD_BOOTSTRAP=/dns4/{{ hostvars[pinfold_first_host].ansible_host | default(pinfold_first_host) }}/tcp/9096/p2p/{{ pinfold_first_peer.stdout }}
+      {% macro multiaddress(host) -%}
+      {% set address = hostvars[host].pinfold_address | default(hostvars[host].ansible_host, true) | default(host) -%}
+      /{{ 'ip6' if ':' in address else 'dns4' }}/{{ address }}/tcp/9096
+      {%- endmacro %}
+      PINFOLD_BOOTSTRAP={{ multiaddress(pinfold_first_host) }}/p2p/{{ pinfold_first_peer.stdout }}
       {% if inventory_hostname == pinfold_first_host and pinfold_other_hosts %}
-      CLUSTER_OTHERPEERS={% for host in pinfold_other_hosts %}/dns4/{{ hostvars[host].ansible_host | default(host) }}/tcp/9096{{ '' if loop.last else ',' }}{% endfor %}
+      CLUSTER_OTHERPEERS={% for host in pinfold_other_hosts %}{{ multiaddress(host) }}{{ '' if loop.last else ',' }}{% endfor %}
 
       {% endif %}
       {% for name, value in pinfold_environment | combine(pinfold_host_environment) | dictsort %}
@@ -94,10 +112,5 @@
   no_log: true
   register: pinfold_settings
 
-# Systemd waits until the peer is ready.
-- name: Start the peer
-  ansible.builtin.systemd:
-    name: pinfold
-    enabled: true
-    daemon_reload: "{{ pinfold_installed_units is changed }}"
-    state: "{{ 'restarted' if pinfold_installed_programs is changed or pinfold_installed_units is changed or pinfold_settings is changed else 'started' }}"
+- name: Start or restart the peer
+  ansible.builtin.import_tasks: start.yml
