@@ -3,14 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use pinfold_common::{Cid, Code, Error};
 use pinfold_proto::api::upload_reply::Reply;
 use pinfold_proto::api::upload_request::Part;
 use pinfold_proto::{api, types};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::backlog::Backlog;
 use super::tally::Tally;
@@ -20,6 +19,9 @@ use crate::failure::{Failure, Outcome};
 /// The peer sends a message every few seconds. After this time without one, the connection counts as lost.
 const SILENCE: Duration = Duration::from_secs(15);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
+/// After this time without a message in either direction, the client sends an empty one. Caddy and Traefik hold back the
+/// error that ends a call until the client sends something.
+const NUDGE: Duration = Duration::from_secs(4);
 
 pub enum Uploaded {
     Pinned(api::Done),
@@ -87,7 +89,7 @@ impl<'a, 'b, 's> Attempt<'a, 'b, 's> {
         let (requests, receiver) = mpsc::channel(1);
         let first = api::UploadRequest { part: Some(Part::Start(self.start.clone())) };
         let mut service = client.add();
-        let call = async move { service.upload(stream::iter([first]).chain(ReceiverStream::new(receiver))).await };
+        let call = async move { service.upload(stream::iter([first]).chain(up_to_end(receiver))).await };
         let mut replies = stream::once(call).map_ok(tonic::Response::into_inner).try_flatten().boxed();
 
         loop {
@@ -110,6 +112,10 @@ impl<'a, 'b, 's> Attempt<'a, 'b, 's> {
                     Err(ended) => return Ok(ended),
                 },
                 filled = self.backlog.fill(), if may_send && self.backlog.has_room() => filled?,
+                () = sleep_until(self.heard_at.max(self.sent_at) + NUDGE) => {
+                    let _ = requests.try_send(api::UploadRequest { part: None });
+                    self.sent_at = Instant::now();
+                }
                 () = sleep_until(self.heard_at + SILENCE) => {
                     return Err(Failure::Network(format!("the peer has sent nothing for {SILENCE:?}")));
                 }
@@ -207,4 +213,14 @@ impl<'a, 'b, 's> Attempt<'a, 'b, 's> {
         self.tally.count(position, batch, blocks.iter().map(|block| block.data.len() as u64).sum())?;
         Ok(Ok(Some(Part::Blocks(api::UploadBlocks { blocks }))))
     }
+}
+
+/// Closes the request after its last part, for which proxies wait before they pass on an error.
+fn up_to_end(receiver: mpsc::Receiver<api::UploadRequest>) -> impl Stream<Item = api::UploadRequest> {
+    stream::unfold(Some(receiver), |receiver| async move {
+        let mut receiver = receiver?;
+        let request = receiver.recv().await?;
+        let is_end = matches!(request.part, Some(Part::End(_)));
+        Some((request, (!is_end).then_some(receiver)))
+    })
 }
