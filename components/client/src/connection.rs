@@ -23,7 +23,7 @@ const LOCAL_HOST: &str = "127.0.0.1";
 /// Maximum time to connect to one address.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum time to find out whether a server takes gRPC.
-const PROBE_DEADLINE: Duration = Duration::from_secs(5);
+const PROBE_DEADLINE: Duration = Duration::from_secs(30);
 /// If a request receives no data for this time, the client sends an HTTP/2 ping.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Timeout for the reply to a ping. Without a reply, the request fails. The timeout is long, because on a slow
@@ -142,13 +142,10 @@ impl Settings {
         let channel =
             connected.map_err(|error| Failure::Network(format!("connect to {authority}: {}", reason(&error))))?;
         let host = authority.rsplit_once(':').map_or(authority.as_str(), |(host, _)| host);
-        // A server that is only slow gets the request all the same.
-        let deadline = self.timeout.map_or(PROBE_DEADLINE, |timeout| PROBE_DEADLINE.min(timeout / 4));
-        let probing = tokio::time::timeout(deadline, Route::Direct(channel.clone()).probe(&self.credentials));
-        let route = match probing.await {
-            Ok(Probed::Peer { has_proxy: false }) | Err(_) => Route::Direct(channel),
-            Ok(Probed::Peer { has_proxy: true }) => Route::Proxied(channel),
-            Ok(Probed::Other(_) | Probed::Nothing) => {
+        let route = match self.probe(&authority, Route::Direct(channel.clone())).await? {
+            Probed::Peer { has_proxy: false } => Route::Direct(channel),
+            Probed::Peer { has_proxy: true } => Route::Proxied(channel),
+            Probed::Other(_) | Probed::Nothing => {
                 self.open_web(&authority, connector.as_ref()).await?.unwrap_or(Route::Direct(channel))
             }
         };
@@ -159,14 +156,23 @@ impl Settings {
     async fn open_web(&self, authority: &str, connector: Option<&Connector>) -> Outcome<Option<Route>> {
         let web = Web::new(authority, connector, self.timeout).map_err(|error| Failure::local("connecting", error))?;
         let route = Route::Web(web);
-        let deadline = self.timeout.unwrap_or(PROBE_DEADLINE).min(PROBE_DEADLINE);
-        match tokio::time::timeout(deadline, route.clone().probe(&self.credentials)).await {
-            Ok(Probed::Peer { .. }) | Err(_) => Ok(Some(route)),
-            Ok(Probed::Nothing) => Ok(None),
-            Ok(Probed::Other(_)) if connector.is_none() && tls::is_used_by(authority).await => {
-                Err(needs_tls(authority))
+        match self.probe(authority, route.clone()).await? {
+            Probed::Peer { .. } => Ok(Some(route)),
+            Probed::Nothing => Ok(None),
+            Probed::Other(_) if connector.is_none() && tls::is_used_by(authority).await => Err(needs_tls(authority)),
+            Probed::Other(status) => Err(Failure::Network(format!("connect to {authority}: {}", refusal(status)))),
+        }
+    }
+
+    async fn probe(&self, authority: &str, route: Route) -> Outcome<Probed> {
+        let limit = self.timeout.map_or_else(|| format!("{PROBE_DEADLINE:?}"), |_| "--timeout".to_owned());
+        tokio::select! {
+            // The timeout of the route itself would look like a server without gRPC.
+            biased;
+            () = tokio::time::sleep(self.timeout.unwrap_or(PROBE_DEADLINE)) => {
+                Err(Failure::Network(format!("connect to {authority}: no reply within {limit}")))
             }
-            Ok(Probed::Other(status)) => Err(Failure::Network(format!("connect to {authority}: {}", refusal(status)))),
+            probed = route.probe(&self.credentials) => Ok(probed),
         }
     }
 

@@ -105,7 +105,11 @@ pub(crate) fn refusal(status: StatusCode) -> Error {
         403 => (Code::PermissionDenied, "a proxy refuses the request"),
         408 | 413 => (Code::Rejected, PROXY_LIMITS),
         429 | 503 => (Code::Unavailable, "it is busy, or it is a proxy without a peer that is ready"),
-        499.. => (Code::OutcomeUnknown, "if it is a proxy, its peer is down, or the request has exceeded its timeouts"),
+        499.. => {
+            let limits = "`proxy_read_timeout` in nginx or `readTimeout: 0` in Traefik";
+            let why = format!("if it is a proxy, its peer is down, or the request needs {limits}");
+            return Error::outcome_unknown(format!("the server answers with status {}; {why}", status.as_u16()));
+        }
         _ => (Code::Rejected, "if it is a proxy, it must pass all paths to the REST API of a peer"),
     };
     Error::new(code, format!("the server answers {status}; {advice}"))

@@ -59,7 +59,7 @@ impl Web {
             return Err(Error::rejected(format!("this call needs a proxy with HTTP/2; {HTTP2_FOR_PROXIES}")).into());
         }
         let service = GrpcWebClientService::new(service_fn(move |request| self.clone().post(request)));
-        Ok(service.oneshot(request).await?.map(Body::new))
+        Ok(service.oneshot(request).await?.map(|body| Body::new(body.map_err(broken_off))))
     }
 
     async fn post(self, request: Request<GrpcWebCall<Body>>) -> Result<Response<reqwest::Body>, Status> {
@@ -88,6 +88,13 @@ fn unless_cancelled(body: Body, end: oneshot::Sender<()>) -> impl Stream<Item = 
     body.into_data_stream().chain(stream::once(last))
 }
 
+/// Marks a failure of a response as one of the connection, after which callers connect again.
+fn broken_off(cause: Status) -> Status {
+    let mut status = Status::unknown("the response has broken off");
+    status.set_source(Arc::new(std::io::Error::other(cause.message().to_owned())));
+    status
+}
+
 fn broken(error: reqwest::Error) -> Status {
     let cause = root_cause(&error).to_string();
     let mut status = if error.is_connect() {
@@ -111,5 +118,10 @@ mod tests {
             let pieces: Vec<_> = unless_cancelled(Body::new("a".to_owned()), end).collect().await;
             assert_eq!(pieces.iter().all(Result::is_ok), is_awaited);
         }
+    }
+
+    #[test]
+    fn a_response_that_breaks_off_is_worth_another_attempt() {
+        assert!(matches!(broken_off(Status::internal("tonic-web")).into(), crate::Failure::Broken(_)));
     }
 }
