@@ -43,13 +43,9 @@ pub struct Run {
 }
 
 impl Run {
-    /// Fails if blocks only look damaged, because the server does not hand out their pack.
-    pub fn unless_withheld(self) -> Result<Run> {
-        let lacks_blocks = self.blocks.iter().any(|(_, found)| matches!(found, Found::Damaged));
-        match self.error {
-            Some(error) if lacks_blocks && is_withheld(&error) => Err(error),
-            Some(_) | None => Ok(self),
-        }
+    /// Set if blocks only look damaged, because the server does not hand out their pack.
+    pub fn withheld(&self) -> Option<Error> {
+        self.error.clone().filter(is_withheld)
     }
 }
 

@@ -6,10 +6,10 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Verified;
 use pinfold_common::model::pin::Pin;
-use pinfold_common::{Cid, Result};
+use pinfold_common::{Cid, Error, Result};
 
 use crate::catalog::{Access, Catalog};
-use crate::read::read_reached;
+use crate::read::{Run, read_reached};
 use crate::snapshot::Snapshot;
 use crate::target::Target;
 use crate::walk::{Gaps, walk, walk_on};
@@ -19,6 +19,8 @@ pub struct Reader {
     catalog: Catalog,
     /// See [`Snapshot::unfinished`].
     unfinished: HashSet<Vec<u8>>,
+    /// Set once blocks have been left out, because the server does not hand out their pack.
+    pub withheld: Option<Error>,
 }
 
 /// What a target has of some pins, without the blocks that earlier pins have needed.
@@ -38,7 +40,7 @@ pub struct Content<'a> {
 impl Reader {
     pub async fn open(target: &Target, snapshot: &Snapshot) -> Result<Reader> {
         let catalog = Catalog::load(target, Access::Read).await?;
-        Ok(Reader { target: target.clone(), catalog, unfinished: snapshot.unfinished() })
+        Ok(Reader { target: target.clone(), catalog, unfinished: snapshot.unfinished(), withheld: None })
     }
 
     pub async fn read(&mut self, pins: &[Pin]) -> Result<Content<'_>> {
@@ -48,8 +50,17 @@ impl Reader {
         let bytes = self.catalog.part_bytes().await?;
         let closest_pin = self.catalog.closest_pin().and_then(|pin| Cid::try_from(pin).ok());
 
-        let runs = read_reached(&self.target, &mut self.catalog, |_| true).map(|run| run?.unless_withheld());
-        let blocks = runs.map_ok(|run| run.blocks.into_iter().map(|(_, found)| found.into_block()).collect()).boxed();
+        let runs = read_reached(&self.target, &mut self.catalog, |_| true);
+        let blocks_of = |run: Run| {
+            let withheld = run.withheld();
+            let mut blocks: Vec<_> = run.blocks.into_iter().map(|(_, found)| found.into_block()).collect();
+            if withheld.is_some() && blocks.iter().any(Option::is_none) {
+                blocks.retain(Option::is_some);
+                self.withheld = withheld;
+            }
+            blocks
+        };
+        let blocks = runs.map_ok(blocks_of).boxed();
         Ok(Content { missing, unfinished, bytes, closest_pin, blocks })
     }
 

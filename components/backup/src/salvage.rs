@@ -125,5 +125,10 @@ pub async fn mark_damage(target: &Target, name: &str, pack_bytes: u64) -> Result
     }
     let mut index = Index { entries };
     add_unlisted(&mut index, &pack);
-    target.put(&index_path(name), index.to_file()).await
+    target.put(&index_path(name), index.to_file()).await.map_err(|error| {
+        Error::new(
+            error.code,
+            format!("{error}; if the target is locked, it cannot be mended, so back up to a new one"),
+        )
+    })
 }

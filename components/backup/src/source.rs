@@ -49,17 +49,18 @@ impl BlockSource for TargetBlocks {
             fits
         });
 
-        let runs: Vec<_> = read_blocks(&self.target, packs, stream::iter(located).map(Ok).boxed())
-            .map(|run| run?.unless_withheld())
-            .try_collect()
-            .await?;
+        let runs: Vec<_> =
+            read_blocks(&self.target, packs, stream::iter(located).map(Ok).boxed()).try_collect().await?;
+        let withheld = runs.first().and_then(|run| run.withheld());
         let problem = if runs.is_empty() { "is not in the backup" } else { "is damaged in the backup" };
         let found = runs.into_iter().flat_map(|run| run.blocks).map_while(|(_, found)| found.into_block());
         // The target knows each block under one version of its CID.
         let blocks: Vec<Verified> =
             found.zip(&cids).map(|(block, cid)| Verified::unchanged(*cid, block.into_data())).collect();
         match cids.first() {
-            Some(first) if blocks.is_empty() => Err(Error::not_found(format!("block {first} {problem}"))),
+            Some(first) if blocks.is_empty() => {
+                Err(withheld.unwrap_or_else(|| Error::not_found(format!("block {first} {problem}"))))
+            }
             Some(_) | None => Ok(blocks),
         }
     }

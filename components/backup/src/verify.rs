@@ -8,7 +8,7 @@ use pinfold_common::Result;
 use crate::catalog::{Access, Catalog};
 use crate::lock::Lock;
 use crate::pack::pack_path;
-use crate::read::{Found, Run, read_reached};
+use crate::read::{Found, read_reached};
 use crate::snapshot::{Manifest, Snapshot};
 use crate::target::Target;
 use crate::walk::{Gaps, walk, walk_on};
@@ -29,13 +29,15 @@ pub struct Verified {
     pub damaged: BTreeMap<String, u64>,
     /// The files that cannot be read completely, each with the error.
     pub unreadable: BTreeMap<String, String>,
+    /// Blocks that could not be checked, because the server does not hand out their pack.
+    pub withheld_blocks: u64,
     /// The damaged files of the snapshot whose spares are intact.
     pub replaced: Vec<String>,
 }
 
 impl Verified {
     pub fn is_complete(&self) -> bool {
-        self.missing.blocks == 0 && self.damaged.is_empty()
+        self.missing.blocks == 0 && self.damaged.is_empty() && self.withheld_blocks == 0
     }
 }
 
@@ -58,14 +60,19 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
     let packs = catalog.packs.clone();
     let mut outdated_indexes = BTreeSet::new();
     let mut runs = read_reached(target, &mut catalog, |_| true);
-    while let Some(run) = runs.try_next().await?.map(Run::unless_withheld).transpose()? {
+    while let Some(run) = runs.try_next().await? {
         let file = pack_path(&packs[run.pack].name);
+        let is_withheld = run.withheld().is_some();
         if let Some(error) = run.error {
             verified.unreadable.insert(file.clone(), error.message);
         }
         for (located, found) in run.blocks {
             let entry = &located.entry;
             progress.add(entry.length as usize);
+            if is_withheld && matches!(found, Found::Damaged) {
+                verified.withheld_blocks += 1;
+                continue;
+            }
             let is_index_right = match &found {
                 Found::Intact(block) => !entry.damaged && entry.has_links_of(block),
                 Found::Spare(_) | Found::Damaged => entry.damaged,

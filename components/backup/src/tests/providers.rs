@@ -111,8 +111,14 @@ async fn archived_packs_are_neither_called_damaged_nor_uploaded_again() {
     cluster.pin(4..8, 1000);
     let first = push(&target, &cluster, last(1), &progress).await.unwrap();
     bucket.lock().unwrap().has_archived_packs = true;
-    let error = verify(&target, first.manifest, true, &progress).await.unwrap_err();
-    assert!(error.message.contains("archive storage class"), "{error}");
+    let verified = verify(&target, first.manifest.clone(), true, &progress).await.unwrap();
+    assert!(!verified.is_complete() && verified.damaged.is_empty(), "{verified:?}");
+    // A restore goes on, because other packs may be readable.
+    let mut snapshot = Snapshot::fetch(&target, first.manifest).await.unwrap();
+    let pins: Vec<_> = snapshot.pins().unwrap().map(Result::unwrap).collect();
+    let mut reader = Reader::open(&target, &snapshot).await.unwrap();
+    assert!(reader.read(&pins).await.unwrap().blocks.try_concat().await.unwrap().is_empty());
+    assert!(reader.withheld.unwrap().message.contains("archive storage class"));
 
     // Expiry now wants to rewrite the pack.
     cluster.pins.pop();

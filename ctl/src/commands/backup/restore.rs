@@ -316,7 +316,7 @@ impl Restore {
     }
 
     fn is_incomplete(&self) -> bool {
-        self.damaged_blocks > 0 || self.lost_blocks > 0
+        self.damaged_blocks > 0 || self.lost_blocks > 0 || self.reader.withheld.is_some()
     }
 
     fn report(&self, encoding: Encoding, name: &str, users: usize) -> Outcome {
@@ -353,6 +353,9 @@ impl Restore {
             let why =
                 format!("the cluster has refused {}; remove the cause, and restore again", count(self.refused, "pin"));
             return Err(Failure::local("restoring", why));
+        }
+        if let Some(error) = &self.reader.withheld {
+            return Err(Failure::local("restoring", format_args!("some content was not restored: {error}")));
         }
         if self.is_incomplete() {
             let missing = count(self.lost_blocks, "block");

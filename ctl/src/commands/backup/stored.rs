@@ -63,12 +63,20 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
     let verifying = pinfold_backup::verify(&target, manifest, repair, &progress);
     let verified = with_bar(encoding, None, &progress, verifying).await.map_err(failed)?;
 
-    let state = if verified.is_complete() { "complete" } else { "NOT COMPLETE" };
+    let is_undecided = verified.withheld_blocks > 0 && verified.damaged.is_empty() && verified.missing.blocks == 0;
+    let state = if verified.is_complete() {
+        "complete"
+    } else if is_undecided {
+        "NOT VERIFIED"
+    } else {
+        "NOT COMPLETE"
+    };
     match encoding {
         Encoding::Json => output::print_json(&json!({
             "name": name, "complete": verified.is_complete(), "pins": pins, "blocks": verified.blocks,
             "size": verified.bytes, "missing_blocks": verified.missing.blocks,
             "incomplete_pins": gap_pins(&verified.missing), "damaged": verified.damaged,
+            "withheld_blocks": verified.withheld_blocks,
         }))?,
         Encoding::Text => output::print(&format!(
             "{name} | {state} | {} | {} read, {}\n",
@@ -96,6 +104,10 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
 
     if verified.is_complete() {
         return Ok(());
+    }
+    if is_undecided {
+        let why = format!("the server does not hand out {}", count(verified.withheld_blocks, "block"));
+        return Err(Failure::local("verifying the backup", why));
     }
     let first = if verified.damaged.is_empty() || repair { "" } else { "repeat this command with --repair, and then " };
     Err(Failure::local(
