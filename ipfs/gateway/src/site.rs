@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bstr::{BString, ByteSlice as _};
 use http::StatusCode;
 use ipfs_site::headers::{self, Headers, Scope};
-use ipfs_site::pages::{NOT_FOUND_PAGE, Page, find_page, follow, segments};
+use ipfs_site::pages::{NOT_FOUND_PAGE, Page, choose, find_page, follow, segments};
 use ipfs_site::redirects::{self, Action, Dialect, Matching, Redirects};
 use ipfs_site::{RuleFileError, read_rule_file};
 use moka::sync::Cache;
@@ -93,11 +93,17 @@ fn with_headers(paths: &[String], mut reply: Reply, rules: Option<&Rules>) -> Re
 }
 
 async fn missing(shared: &Shared, call: &Call<'_>, rules: Option<&Rules>) -> Result<Reply, Failure> {
-    let action = rules
-        .map(|rules| rules.redirects.find_widely(call.host, &call.resource.path(), call.raw_query, Matching::Netlify))
-        .transpose();
-    let action = action.map_err(|why| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, format!("_redirects: {why}")))?;
-    match action.flatten() {
+    let mut action = None;
+    if let Some(rules) = rules {
+        let matches = rules.redirects.find_widely(call.host, &call.resource.path(), call.raw_query, Matching::Netlify);
+        let matches =
+            matches.map_err(|why| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, format!("_redirects: {why}")))?;
+        let exists = |path: Vec<BString>| async move {
+            matches!(find_page(&call.blocks, call.root, &path, true).await, Ok(Some(_)))
+        };
+        action = choose(matches, exists).await;
+    }
+    match action {
         Some(Action::Redirect { to, status }) => return redirect(&to, status),
         Some(Action::Serve { path, status }) => {
             if let Some(page) = find_page(&call.blocks, call.root, &segments(&path), path.ends_with('/')).await? {

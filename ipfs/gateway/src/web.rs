@@ -6,7 +6,7 @@ use std::time::Duration;
 use bstr::{BString, ByteSlice as _};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
-use ipfs_site::pages::{INDEX, segments};
+use ipfs_site::pages::{INDEX, choose, segments};
 use ipfs_site::redirects::{self, Action, Dialect, Matching, Redirects};
 use ipfs_site::{RuleFileError, read_rule_file};
 use ipfs_unixfs::content::{ReadError, Resolved, list, load, read_block, resolve};
@@ -268,8 +268,9 @@ async fn read_redirects(call: &Call<'_>) -> Result<Option<Redirects>, Failure> {
 async fn apply_redirects(shared: &Shared, call: &Call<'_>) -> Result<Option<Reply>, Failure> {
     let Some(rules) = read_redirects(call).await? else { return Ok(None) };
     let matching = if call.hosting == Hosting::Specification { Matching::Exact } else { Matching::EmptySplat };
-    let action = rules.find_widely(call.host, &call.resource.path(), call.raw_query, matching);
-    let reply = match action.map_err(unreadable_redirects)? {
+    let matches = rules.find_widely(call.host, &call.resource.path(), call.raw_query, matching);
+    let exists = |path: Vec<BString>| async move { call.find(&path).await.is_ok() };
+    let reply = match choose(matches.map_err(unreadable_redirects)?, exists).await {
         None => return Ok(None),
         Some(Action::Redirect { to, status }) => redirect(&to, status)?,
         Some(Action::Serve { path, status }) => {

@@ -9,7 +9,7 @@ use pinfold_base::ids::shorten;
 
 use crate::headers::{self, Headers};
 use crate::pages::{DeadEnd, INDEX, find_page, follow, is_folder, segments};
-use crate::redirects::{self, Dialect, Redirects, Rule, Segment};
+use crate::redirects::{self, Dialect, Matching, Redirects, Rule, Segment};
 use crate::rule_file::{LineProblem, RuleFileError, read_rule_file};
 
 /// Maximum number of files, folders and links in a site, and of bytes in their paths.
@@ -112,12 +112,15 @@ impl<S: BlockSource> Check<'_, S> {
                 .remarks
                 .push("until _redirects is corrected, every path that is no file answers 500".to_owned());
         }
+        // A rule for all paths leaves no 404 that a wider match could replace.
+        let covers_all = file.rules.iter().any(|rule| rule.from == [Segment::Splat] && rule.status != 404);
+        let matching = if self.serving == Serving::Site && !covers_all { Matching::Netlify } else { Matching::Exact };
         for rule in &file.rules {
             let line = rule.line;
             if let Some(why) = self.fault_of_target(rule).await? {
                 self.findings.faults.push(describe(&LineProblem { line, why }));
             }
-            if let Some(why) = remark_on_pattern(rule, self.serving) {
+            if let Some(why) = remark_on_pattern(rule, matching) {
                 self.findings.remarks.push(describe(&LineProblem { line, why }));
             }
         }
@@ -236,8 +239,8 @@ fn entries_of<S: BlockSource>(
 }
 
 /// Finds patterns that mean something else on Netlify.
-fn remark_on_pattern(rule: &Rule, serving: Serving) -> Option<String> {
-    let is_plain = serving == Serving::Plain;
+fn remark_on_pattern(rule: &Rule, matching: Matching) -> Option<String> {
+    let is_plain = matching != Matching::Netlify;
     rule.from.iter().find_map(|segment| match segment {
         Segment::Text(text) if is_plain && text.ends_with('*') => {
             Some(format!("the asterisk in {:?} is an ordinary character; a wildcard follows a slash", shorten(text)))

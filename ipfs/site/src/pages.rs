@@ -6,6 +6,8 @@ use ipfs_unixfs::content::{BlockSource, MAX_SEGMENTS, ReadError, load, resolve};
 use ipfs_unixfs::{EntityKind, FileNode};
 use pinfold_base::Cid;
 
+use crate::redirects::{Action, Matches};
+
 pub const INDEX: &str = "index.html";
 /// The page for paths that do not exist.
 pub const NOT_FOUND_PAGE: &str = "404.html";
@@ -119,6 +121,20 @@ pub async fn find_page<S: BlockSource>(
         }
     }
     Ok(None)
+}
+
+/// Chooses the wider match, unless it leads into a loop. `exists` says whether a path has a page.
+pub async fn choose<F>(matches: Matches, exists: impl Fn(Vec<BString>) -> F) -> Option<Action>
+where
+    F: Future<Output = bool>,
+{
+    let Some(paths) = matches.loop_paths else { return matches.wider.or(matches.exact) };
+    for path in paths {
+        if exists(segments(&path)).await {
+            return matches.wider;
+        }
+    }
+    matches.exact
 }
 
 /// Splits an unescaped path, such as the target of a rule.

@@ -12,7 +12,7 @@ pub const FILE_NAME: &str = "_redirects";
 /// Maximum length of a target. Without this limit, a rule that repeats a placeholder could fill the memory.
 const MAX_TARGET_BYTES: usize = 16 * 1024;
 const SPLAT: &str = "splat";
-/// A wider match is left out if the rules lead from it through more redirects.
+/// A longer chain of redirects counts as a loop.
 const MAX_REDIRECTS: usize = 8;
 /// Characters that would change the meaning of the URL into which a value is put. Browsers read `/\host` as `//host`.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'?').add(b'\\');
@@ -34,6 +34,16 @@ pub enum Matching {
     EmptySplat,
     /// A rule can have escapes, and `/news*` matches `/newsletter`.
     Netlify,
+}
+
+/// What the rules say about a path that does not exist.
+#[derive(Debug)]
+pub struct Matches {
+    pub exact: Option<Action>,
+    /// Replaces the 404 to which `exact` leads.
+    pub wider: Option<Action>,
+    /// Set if the rules lead from `wider` into a loop. Only a page at one of these paths would end that loop.
+    pub loop_paths: Option<Vec<String>>,
 }
 
 /// What to do with a path that does not exist.
@@ -86,23 +96,22 @@ impl Redirects {
         self.first(path, query, Matching::Exact)
     }
 
-    /// Like [`Redirects::find`], but a wider match replaces a 404. `host` is that of the request.
+    /// Like [`Redirects::find`], with wider matches too. `host` is that of the request.
     pub fn find_widely(
         &self,
         host: &str,
         path: &str,
         query: Option<&str>,
         matching: Matching,
-    ) -> Result<Option<Action>, String> {
-        let exact = self.find(path, query)?;
-        if !is_not_found(exact.as_ref()) {
-            return Ok(exact);
+    ) -> Result<Matches, String> {
+        let mut matches = Matches { exact: self.find(path, query)?, wider: None, loop_paths: None };
+        if is_not_found(matches.exact.as_ref()) {
+            matches.wider = self.first(path, query, matching).unwrap_or_default();
         }
-        Ok(match self.first(path, query, matching) {
-            Ok(Some(Action::Redirect { to, .. })) if self.loops(host, path, to.clone(), matching) => exact,
-            Ok(wider) => wider,
-            Err(_) => exact,
-        })
+        if let Some(Action::Redirect { to, .. }) = &matches.wider {
+            matches.loop_paths = self.loop_from(host, to.clone(), matching);
+        }
+        Ok(matches)
     }
 
     fn first(&self, path: &str, query: Option<&str>, matching: Matching) -> Result<Option<Action>, String> {
@@ -115,27 +124,23 @@ impl Redirects {
         Ok(None)
     }
 
-    /// Whether the rules lead from `target` back to `start`, or to no end.
-    fn loops(&self, host: &str, start: &str, mut target: String, matching: Matching) -> bool {
-        let mut previous = None;
+    /// Returns the paths through which the rules lead from `target`, unless they come to an end.
+    fn loop_from(&self, host: &str, mut target: String, matching: Matching) -> Option<Vec<String>> {
+        let mut paths = Vec::new();
         for _ in 0..MAX_REDIRECTS {
-            let Some(path) = path_on(host, &target) else { return false };
-            if path == start.trim_end_matches('/') {
-                return true;
-            }
-            // With `/docs/* /docs/start`, the target is a page, to which no rule applies.
-            if previous.as_ref() == Some(&path) {
-                return false;
+            let path = path_on(host, &target)?;
+            if paths.contains(&path) {
+                break;
             }
             let mut next = self.find(&path, None).unwrap_or_default();
             if is_not_found(next.as_ref()) {
                 next = self.first(&path, None, matching).unwrap_or_default();
             }
-            let Some(Action::Redirect { to, .. }) = next else { return false };
+            let Some(Action::Redirect { to, .. }) = next else { return None };
             target = to;
-            previous = Some(path);
+            paths.push(path);
         }
-        true
+        Some(paths)
     }
 }
 
@@ -224,6 +229,11 @@ impl Rule {
         Ok(self.to.split('?').next().unwrap_or_default())
     }
 
+    fn has_splat_in_host(&self) -> bool {
+        let host = self.to.split_once("//").and_then(|(_, rest)| rest.split('/').next());
+        host.is_some_and(|host| host.contains(":splat"))
+    }
+
     /// Returns the values of the placeholders, or `None` if the rule does not match the path.
     fn values(&self, path: &[&str], matching: Matching) -> Option<HashMap<&str, String>> {
         let mut values: HashMap<&str, String> = HashMap::new();
@@ -240,6 +250,10 @@ impl Rule {
                     Some(start) => {
                         let start = percent_decode_str(start).decode_utf8_lossy();
                         let end = first.strip_prefix(start.as_ref())?;
+                        // With `/shop* https://shop.example:splat`, a visitor could otherwise choose another host.
+                        if !end.is_empty() && self.has_splat_in_host() {
+                            return None;
+                        }
                         splat = [&[end], others].concat().join("/");
                         rest = &[];
                     }
@@ -398,31 +412,11 @@ mod tests {
         assert!(find("/a http://b 200", "/a", None).unwrap_err().contains("needs a redirect"));
     }
 
-    fn widely(file: &str, path: &str, matching: Matching) -> Option<Action> {
-        Redirects::parse(file, Dialect::Kubo).find_widely("own.example:8080", path, None, matching).unwrap()
-    }
-
     #[test]
-    fn wider_matches_replace_only_a_404() {
-        for (rule, path, to, is_for_all_names) in [
-            ("/news/* /blog/:splat", "/news", "/blog/", true),
-            ("/docs/* /docs/start", "/docs", "/docs/start", true),
-            ("/* https://other.example/:splat", "/", "https://other.example/", true),
-            ("/caf%C3%A9/a%20b /c", "/café/a b", "/c", false),
-            ("/old-* /new/:splat", "/old-a/b", "/new/a/b", false),
-        ] {
-            let moved = Some(redirect(to, 301));
-            assert_eq!(widely(rule, path, Matching::Exact), None);
-            assert_eq!(widely(rule, path, Matching::EmptySplat).is_some(), is_for_all_names, "{rule}");
-            assert_eq!(widely(&format!("{rule}\n/* /404.html 404"), path, Matching::Netlify), moved, "{rule}");
-        }
-        assert_eq!(widely("/news/* /a\n/news /b", "/news", Matching::Netlify), Some(redirect("/b", 301)));
-    }
-
-    #[test]
-    fn a_wider_match_never_redirects_to_itself() {
-        for rules in ["/a/* /a/", "/a/* /a?b#c", "/a* https://OWN.example/%61", "/a/* /b\n/b /a", "/a* /ab:splat"] {
-            assert_eq!(widely(rules, "/a", Matching::Netlify), None, "{rules}");
-        }
+    fn a_wider_match_cannot_lead_to_another_host() {
+        let rules = Redirects::parse("/shop* https://shop.example:splat", Dialect::Kubo);
+        let wider = |path| rules.find_widely("", path, None, Matching::Netlify).unwrap().wider;
+        assert_eq!(wider("/shop/a"), Some(redirect("https://shop.example/a", 301)));
+        assert_eq!(wider("/shop@other.example"), None);
     }
 }

@@ -6,7 +6,8 @@ use ipfs_unixfs::{Attributes, Block, CidFormat, DirectoryEntries, FileBuilder, L
 use pinfold_base::{Cid, Error, Result};
 
 use crate::check::{Findings, Serving, check};
-use crate::pages::{find_page, segments};
+use crate::pages::{choose, find_page, segments};
+use crate::redirects::{Action, Dialect, Matching, Redirects};
 
 #[derive(Clone)]
 struct Memory(Arc<HashMap<Cid, Block>>);
@@ -131,4 +132,36 @@ async fn folders_without_files_are_empty() {
     assert!(findings(&[("_redirects", ""), (".well-known/a", "")], Serving::Site).await.is_empty);
     let found = findings(&[("dist/index.html", "")], Serving::Site).await;
     assert!(!found.is_empty && found.remarks == ["the top folder has no index.html"]);
+}
+
+/// Where the rules redirect a path of a site whose only page is `/docs/v2`.
+async fn redirected(rules: &str, path: &str, matching: Matching) -> Option<String> {
+    let matches = Redirects::parse(rules, Dialect::Kubo).find_widely("own.example:8080", path, None, matching).unwrap();
+    match choose(matches, |path| std::future::ready(path == ["docs", "v2"])).await? {
+        Action::Redirect { to, .. } => Some(to),
+        Action::Serve { .. } => None,
+    }
+}
+
+#[tokio::test]
+async fn wider_matches_replace_only_a_404() {
+    for (rule, path, to, is_for_all_names) in [
+        ("/news/* /blog/:splat", "/news", "/blog/", true),
+        ("/docs/* /docs/v2/:splat", "/docs", "/docs/v2/", true),
+        ("/* https://other.example/:splat", "/", "https://other.example/", true),
+        ("/caf%C3%A9/a%20b /c", "/café/a b", "/c", false),
+        ("/old-* /new/:splat", "/old-a/b", "/new/a/b", false),
+    ] {
+        assert_eq!(redirected(rule, path, Matching::Exact).await, None);
+        assert_eq!(redirected(rule, path, Matching::EmptySplat).await.is_some(), is_for_all_names, "{rule}");
+        assert_eq!(redirected(&format!("{rule}\n/* /404.html 404"), path, Matching::Netlify).await.unwrap(), to);
+    }
+    assert_eq!(redirected("/news/* /a\n/news /b", "/news", Matching::Netlify).await.unwrap(), "/b");
+}
+
+#[tokio::test]
+async fn a_wider_match_never_leads_into_a_loop() {
+    for rules in ["/a/* /a/", "/a/* /a?b#c", "/a* https://OWN.example/%61", "/a/* /b\n/b /a", "/a* /ab:splat"] {
+        assert_eq!(redirected(rules, "/a", Matching::Netlify).await, None, "{rules}");
+    }
 }
