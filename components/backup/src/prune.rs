@@ -61,7 +61,13 @@ pub(crate) async fn expire(target: &Target, lock: &Lock, retention: &Retention, 
     Ok(Pruned { backups: manifests.len() - kept.len(), freed_bytes, blocks_kept_for })
 }
 
-fn has_lost_blocks(target: &Target, name: &str) -> Error {
+fn has_lost_blocks(target: &Target, catalog: &Catalog, name: &str) -> Error {
+    if let Some(pack) = catalog.packs.iter().find(|pack| !pack.is_fully_known && !target.is_folder()) {
+        let file = pack_path(&pack.name);
+        return Error::rejected(format!(
+            "{target}: nothing is removed, because backup {name} may need {file}, which cannot be read; is it archived?"
+        ));
+    }
     Error::rejected(format!(
         "{target}: nothing is removed, because backup {name} has lost blocks; see `ctl backup verify --name {name} \
          {target}`, or give it up by deleting backups/{name}.json"
@@ -74,7 +80,7 @@ async fn check_undamaged(target: &Target, catalog: &mut Catalog, manifest: &Mani
     let boundary = snapshot.gaps.as_ref().map(KnownGaps::all).unwrap_or_default();
     walk(catalog, snapshot.pins()?, &boundary).await?;
     if catalog.has_reached_damage().await? {
-        return Err(has_lost_blocks(target, &manifest.name));
+        return Err(has_lost_blocks(target, catalog, &manifest.name));
     }
     Ok(())
 }
@@ -102,7 +108,7 @@ async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) 
             }
             let name = &manifest.name;
             if snapshot.gaps.is_some() {
-                return Err(has_lost_blocks(target, name));
+                return Err(has_lost_blocks(target, catalog, name));
             }
             uncertain = Some(name.clone());
         }
