@@ -2,6 +2,7 @@
 //! requested.
 
 use std::collections::VecDeque;
+use std::sync::LazyLock;
 
 use futures::FutureExt as _;
 use pinfold_base::memory::Reservation;
@@ -29,7 +30,9 @@ const BATCH_BLOCKS: usize = 32;
 /// Maximum number of walks in this process that request several blocks at once. All other walks request one block at a
 /// time, so that many slow clients need little memory.
 const MAX_READING_AHEAD: usize = 64;
-static READING_AHEAD: Semaphore = Semaphore::const_new(MAX_READING_AHEAD);
+/// Shrinks with the memory of the readers, who would otherwise be disconnected.
+static READING_AHEAD: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(pinfold_base::cgroup::budget(MAX_READING_AHEAD)));
 /// Maximum number of blocks that wait to be visited. Without this limit, a malicious DAG could fill the memory.
 const MAX_PENDING: usize = 131_072;
 
