@@ -35,7 +35,8 @@ sed -i -e '1i {\nadmin off\ngrace_period 1s\n}' -e '/example.org {$/a tls fullch
 sed -i '/respondingTimeouts/a\      lifeCycle: {graceTimeOut: 1s}' traefik.yml
 cat > main.conf <<END
 daemon off; master_process off; user root; pid nginx.pid; events {}
-http { access_log off; $(printf '%s_temp_path temp; ' client_body proxy fastcgi uwsgi scgi) include nginx.conf; }
+http { access_log off; keepalive_requests 20;
+  $(printf '%s_temp_path temp; ' client_body proxy fastcgi uwsgi scgi) include nginx.conf; }
 END
 
 api=https://api.example.org rpc=https://rpc.example.org/api/v0
@@ -105,6 +106,14 @@ check_ctl() {
   grep -q quota out
 }
 
+# nginx ends its connection several times meanwhile.
+check_many_requests() {
+  local number
+  for number in $(seq 100); do install -D /dev/stdin "many/$number/file" <<< "$number"; done
+  far_ctl get --output copy "$(far_ctl add -rQ --wait many)" > out 2>&1
+  diff -r many copy
+}
+
 # What needs the headers of a trusted proxy, or HTTP/2. $1 is a user whose password has never been wrong.
 check_deployed_settings() {
   shows_new_version() { curl --silent --fail https://www.example.org/file | cmp - site/file; }
@@ -128,6 +137,8 @@ start_peer CLUSTER_API_TRUSTEDPROXIES=127.0.0.1 CLUSTER_API_ALLOWEDHOSTS=api.exa
 say "without users"
 start_proxy nginx
 [ "$(status nobody -X POST "$api/pins/bafkqaaa")" = 403 ]
+if ctl --host https://10.0.0.1 --no-check-certificate pin rm bafkqaaa > out 2>&1; then false; fi
+grep -q 'without users' out
 is_open() { near_ctl --enc json health | grep open-api > /dev/null; }
 eventually is_open
 for user in admin:admin bob:pin reader:read nginx:read caddy:read traefik:read; do
@@ -135,6 +146,7 @@ for user in admin:admin bob:pin reader:read nginx:read caddy:read traefik:read; 
 done
 near_ctl user set bob --quota 100kB > out 2>&1
 if is_open; then fail "the finding outlasts the first user"; fi
+check_many_requests
 stop "$proxy"
 
 for name in nginx caddy traefik; do

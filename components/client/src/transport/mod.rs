@@ -1,5 +1,6 @@
 //! Carries gRPC calls over HTTP/2, or as gRPC-web if a reverse proxy passes only HTTP/1.1.
 
+mod proxied;
 mod web;
 
 use std::task::{Context, Poll};
@@ -50,6 +51,7 @@ pub(crate) enum Probed {
 impl Route {
     async fn send(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         match self {
+            Route::Proxied(channel) if !is_upload(request.uri()) => proxied::send(channel, request).await,
             Route::Direct(channel) | Route::Proxied(channel) => {
                 channel.oneshot(request).await.map_err(|error| Status::from_error(Box::new(error)))
             }
@@ -91,6 +93,12 @@ impl Service<Request<Body>> for Transport {
         }
         .boxed()
     }
+}
+
+/// Whether the request of a method is a stream.
+fn is_upload(method: &http::Uri) -> bool {
+    let name = method.path().trim_start_matches("/pinfold.api.v1.");
+    matches!(name, "Add/Add" | "Add/Upload" | "Names/Upload" | "State/RestorePins")
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {
