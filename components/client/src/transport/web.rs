@@ -4,20 +4,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use http::header::{TE, VIA};
 use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use pinfold_common::Error;
 use pinfold_common::error::root_cause;
 use pinfold_common::model::phrases::HTTP2_FOR_PROXIES;
+use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use tokio::sync::oneshot;
+use tokio_util::codec::LengthDelimitedCodec;
+use tokio_util::io::StreamReader;
 use tonic::Status;
 use tonic::body::Body;
 use tonic_web::{GrpcWebCall, GrpcWebClientService};
 use tower::{ServiceExt as _, service_fn};
 
-use super::PROXY_LIMITS;
+use super::{PROXY_LIMITS, is_upload};
 use crate::tls::Connector;
 
 /// The method whose requests depend on its replies.
@@ -30,7 +33,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(20);
 pub struct Web {
     client: reqwest::Client,
     origin: Arc<str>,
-    /// Maximum time from the end of a request to the beginning of its response.
+    /// Maximum time until a response begins. As with HTTP/2, it does not limit uploads.
     timeout: Option<Duration>,
 }
 
@@ -59,7 +62,7 @@ impl Web {
             return Err(Error::rejected(format!("this call needs a proxy with HTTP/2; {HTTP2_FOR_PROXIES}")).into());
         }
         let service = GrpcWebClientService::new(service_fn(move |request| self.clone().post(request)));
-        Ok(service.oneshot(request).await?.map(|body| Body::new(body.map_err(broken_off))))
+        Ok(service.oneshot(request).await?.map(|body| Body::new(Body::new(body).map_err(broken_off))))
     }
 
     async fn post(self, request: Request<GrpcWebCall<Body>>) -> Result<Response<reqwest::Body>, Status> {
@@ -67,19 +70,27 @@ impl Web {
         head.headers.remove(TE);
         // Tells the peer about the proxy, which may not do so itself.
         head.headers.insert(VIA, HeaderValue::from_static("1.1 proxy"));
-        let (end, has_ended) = oneshot::channel();
+        let (end, _is_awaited) = oneshot::channel();
         let body = reqwest::Body::wrap_stream(unless_cancelled(Body::new(body), end));
         let sending =
             self.client.post(format!("{}{}", self.origin, head.uri.path())).headers(head.headers).body(body).send();
-        let expiry = async {
-            let _ = has_ended.await;
-            tokio::time::sleep(self.timeout.unwrap_or(Duration::MAX)).await;
-        };
-        tokio::select! {
-            response = sending => response.map(Response::from).map_err(broken),
-            () = expiry => Err(Status::cancelled(tonic::TimeoutExpired(()).to_string())),
-        }
+        let limit = self.timeout.filter(|_| !is_upload(&head.uri)).unwrap_or(Duration::MAX);
+        let too_late = |_| Status::cancelled(tonic::TimeoutExpired(()).to_string());
+        let response = tokio::time::timeout(limit, sending).await.map_err(too_late)?.map_err(broken)?;
+        Ok(Response::from(response).map(in_frames))
     }
+}
+
+/// Cuts a response between its frames. tonic-web keeps all data until a piece happens to end with a frame.
+fn in_frames(body: reqwest::Body) -> reqwest::Body {
+    // A frame has a byte of flags, four bytes with the length, and the message.
+    let frames = LengthDelimitedCodec::builder()
+        .length_field_offset(1)
+        .length_adjustment(5)
+        .num_skip(0)
+        .max_frame_length(MAX_MESSAGE_BYTES)
+        .new_read(StreamReader::new(body.into_data_stream().map_err(std::io::Error::other)));
+    reqwest::Body::wrap_stream(frames)
 }
 
 /// Ends with an error if nobody waits for the response any more. After a proper end, the peer would pin a truncated file.
@@ -123,5 +134,12 @@ mod tests {
     #[test]
     fn a_response_that_breaks_off_is_worth_another_attempt() {
         assert!(matches!(broken_off(Status::internal("tonic-web")).into(), crate::Failure::Broken(_)));
+    }
+
+    #[tokio::test]
+    async fn a_response_is_cut_between_its_frames() {
+        let frames = ["\0\0\0\0\x02ab", "\0\0\0\0\0"];
+        let pieces: Vec<Bytes> = in_frames(frames.concat().into()).into_data_stream().try_collect().await.unwrap();
+        assert_eq!(pieces, frames);
     }
 }
