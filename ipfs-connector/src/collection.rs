@@ -78,15 +78,16 @@ impl Collector {
         let first = self.keep_for_operator().await?;
         let Some(node) = self.tracker.node.embedded() else { return Ok(self.tracker.node.gc(first.roots)) };
         // On a full disk, the collection must free some space first.
-        if let Err(error) = self.release_unpinned(u64::MAX).await {
-            tracing::warn!(%error, "cannot release the uploads without a pin; run the collection again");
-        }
+        let failure = self.release_unpinned(u64::MAX).await.err();
+        let failure = failure.map(|error| {
+            NodeError::Other(format!("the uploads without a pin stay until the next collection: {error}"))
+        });
         let collector = self.clone();
         let keeps = keeps(move || {
             let collector = collector.clone();
             async move { collector.keep_for_operator().await }
         });
-        Ok(node.collect(keeps, Goal::Everything))
+        Ok(node.collect(keeps, Goal::Everything).chain(stream::iter(failure.map(Err))).boxed())
     }
 
     /// Lets the oldest uploads without a pin become garbage, until they have this size.
