@@ -50,6 +50,8 @@ pub struct Pack {
     pub block_bytes: u64,
     /// False if it has no usable index and cannot be read completely, so that it may have more blocks.
     pub is_fully_known: bool,
+    /// Set if the pack lacks a usable index, and the server does not hand it out. It may have any block.
+    pub withheld: Option<Error>,
 }
 
 /// A reached block that is in an index.
@@ -319,19 +321,23 @@ async fn insert_entries(connection: &mut SqliteConnection, pack: usize, entries:
 /// Reads the index of a pack, and scans the pack for what the index lacks. `size` is `None` if it cannot be read.
 async fn read_index(target: Target, name: String, size: Option<u64>, access: Access) -> Result<(Pack, Index)> {
     let file = target.get(&index_path(&name)).await;
-    match &file {
-        Ok(_) => {}
-        Err(error) if is_withheld(error) => return Err(error.clone()),
-        Err(_) => target.check_present().await?,
+    if file.is_err() {
+        target.check_present().await?;
     }
     let mut index = file.as_ref().ok().and_then(|file| Index::from_file(file.as_ref()?)).unwrap_or_default();
     let bytes = size.unwrap_or(0);
     let mut is_fully_known = size.is_some();
+    let mut withheld = None;
 
     // The index is lost, or a repair by 0.3.0 has dropped all entries behind some damage.
     if index.entries.iter().all(|entry| entry.end() < bytes) && bytes > 0 {
         let pack = salvage::read(&target, &pack_path(&name), 0..bytes).await?;
         is_fully_known = pack.error.is_none();
+        withheld = pack.error.filter(is_withheld);
+        // If the indexes are archived too, a backup would upload everything again.
+        if let Some(error) = withheld.clone().filter(|_| access == Access::Write && file.is_err()) {
+            return Err(error);
+        }
         let has_grown = salvage::add_unlisted(&mut index, &pack.bytes);
         // An index that cannot be read now may know more than the scan, so it is not replaced.
         if access == Access::Write && has_grown && is_fully_known && file.is_ok() {
@@ -343,5 +349,5 @@ async fn read_index(target: Target, name: String, size: Option<u64>, access: Acc
         entry.damaged |= entry.end() > bytes;
     }
     let block_bytes = index.entries.iter().map(|entry| entry.length).sum();
-    Ok((Pack { name, bytes, block_bytes, is_fully_known }, index))
+    Ok((Pack { name, bytes, block_bytes, is_fully_known, withheld }, index))
 }

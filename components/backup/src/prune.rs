@@ -23,6 +23,8 @@ const WASTE: f64 = 0.25;
 pub struct Pruned {
     pub backups: usize,
     pub freed_bytes: u64,
+    /// Number of packs that keep unneeded blocks, because their needed ones are archived or damaged.
+    pub unreadable_packs: usize,
     /// A backup with gaps, but without a list of them. It may have lost more than it lacked, so no block was deleted.
     pub blocks_kept_for: Option<String>,
 }
@@ -54,19 +56,16 @@ pub(crate) async fn expire(target: &Target, lock: &Lock, retention: &Retention, 
     delete_others(target, lock, &kept).await?;
 
     let waste = if retention.thorough { 0.0 } else { WASTE };
-    let freed_bytes = match blocks_kept_for {
-        Some(_) => 0,
+    let compacted = match blocks_kept_for {
+        Some(_) => Pruned::default(),
         None => compact(target, lock, &mut catalog, waste, progress).await?,
     };
-    Ok(Pruned { backups: manifests.len() - kept.len(), freed_bytes, blocks_kept_for })
+    Ok(Pruned { backups: manifests.len() - kept.len(), blocks_kept_for, ..compacted })
 }
 
 fn has_lost_blocks(target: &Target, catalog: &Catalog, name: &str) -> Error {
-    if let Some(pack) = catalog.packs.iter().find(|pack| !pack.is_fully_known && !target.is_folder()) {
-        let file = pack_path(&pack.name);
-        return Error::rejected(format!(
-            "{target}: nothing is removed, because backup {name} may need {file}, which cannot be read; is it archived?"
-        ));
+    if let Some(error) = catalog.packs.iter().find_map(|pack| pack.withheld.clone()) {
+        return error.context("nothing is removed");
     }
     Error::rejected(format!(
         "{target}: nothing is removed, because backup {name} has lost blocks; see `ctl backup verify --name {name} \
@@ -126,8 +125,14 @@ async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) 
 }
 
 /// Deletes the packs of which more than the share `waste` has not been reached. Each reached block in them has then just
-/// been hashed, in another pack or on its way to a new one. Returns the number of freed bytes.
-async fn compact(target: &Target, lock: &Lock, catalog: &mut Catalog, waste: f64, progress: &Progress) -> Result<u64> {
+/// been hashed, in another pack or on its way to a new one.
+async fn compact(
+    target: &Target,
+    lock: &Lock,
+    catalog: &mut Catalog,
+    waste: f64,
+    progress: &Progress,
+) -> Result<Pruned> {
     let packs = catalog.packs.clone();
     let mut is_obsolete = Vec::with_capacity(packs.len());
     for (pack, needed_bytes) in packs.iter().zip(catalog.reached_bytes().await?) {
@@ -174,5 +179,6 @@ async fn compact(target: &Target, lock: &Lock, catalog: &mut Catalog, waste: f64
             salvage::mark_damage(target, &pack.name, pack.bytes).await?;
         }
     }
-    Ok(deleted_bytes.saturating_sub(written_bytes))
+    let unreadable_packs = selected.iter().zip(&is_obsolete).filter(|(before, after)| before != after).count();
+    Ok(Pruned { freed_bytes: deleted_bytes.saturating_sub(written_bytes), unreadable_packs, ..Pruned::default() })
 }

@@ -50,6 +50,9 @@ impl Reader {
         let bytes = self.catalog.part_bytes().await?;
         let closest_pin = self.catalog.closest_pin().and_then(|pin| Cid::try_from(pin).ok());
 
+        if missing.blocks > 0 && self.withheld.is_none() {
+            self.withheld = self.catalog.packs.iter().find_map(|pack| pack.withheld.clone());
+        }
         let runs = read_reached(&self.target, &mut self.catalog, |_| true);
         let blocks_of = |run: Run| {
             let withheld = run.withheld();

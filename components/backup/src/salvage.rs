@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use ipfs_unixfs::{Verified, inline_data};
-use pinfold_common::{Cid, Error, Result};
+use pinfold_common::{Cid, Code, Error, Result};
 
 use crate::pack::{Entry, Index, index_path, pack_path};
 use crate::target::{Target, is_withheld};
@@ -16,6 +16,8 @@ const SECTOR_BYTES: u64 = 4096;
 const PIECE_BYTES: u64 = 64 * SECTOR_BYTES;
 /// Number of failed sectors after which a piece that fails is skipped. A dying disk needs seconds for each failure.
 const MAX_FAILED_SECTORS: usize = 256;
+/// A server that is too busy for more files in a row counts as down. Each of them costs a minute.
+const MAX_BUSY_FILES: usize = 5;
 
 /// A part of a file, with zeros in place of what cannot be read.
 pub struct Salvaged {
@@ -30,9 +32,19 @@ pub async fn read(target: &Target, path: &str, range: Range<u64>) -> Result<Salv
         return Ok(Salvaged { bytes: Bytes::new(), error: None });
     }
     let error = match target.get_range(path, range.clone()).await {
-        Ok(bytes) => return Ok(Salvaged { bytes, error: None }),
+        Ok(bytes) => {
+            target.busy_files.lock().clear();
+            return Ok(Salvaged { bytes, error: None });
+        }
         Err(error) => error,
     };
+    if error.code == Code::Exhausted {
+        let mut busy_files = target.busy_files.lock();
+        busy_files.insert(path.to_owned());
+        if busy_files.len() > MAX_BUSY_FILES {
+            return Err(error);
+        }
+    }
     target.check_present().await?;
     // An object in S3 is readable as a whole or not at all.
     let bytes = if target.is_folder() { read_around_errors(target, path, range).await } else { Bytes::new() };

@@ -1,5 +1,6 @@
 //! The place where backups are kept: a folder, or a bucket of S3.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
+use parking_lot::Mutex;
 use pinfold_common::model::content_backups::{new_disk_command, place_name, target_id};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::types::ContentBackups;
@@ -32,6 +34,8 @@ pub struct Target {
     secrets: Vec<String>,
     /// The folder in which temporary files are created.
     pub(crate) scratch: PathBuf,
+    /// The files for which the server has been too busy since it has last handed out a pack.
+    pub(crate) busy_files: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// What lies directly in a folder of a target.
@@ -117,7 +121,7 @@ impl Target {
         if text.contains("://") {
             let s3::Connection { store, escaped_store, secrets } =
                 s3::Address::parse(text)?.connect(|name| std::env::var(name).ok())?;
-            let target = Target { store, name, folder: None, secrets, scratch };
+            let target = Target { store, busy_files: Arc::default(), name, folder: None, secrets, scratch };
             return match escaped_store {
                 Some(store) => target.or_escaped(store).await,
                 None => Ok(target),
@@ -128,7 +132,7 @@ impl Target {
         let store = store
             .map_err(|error| Error::not_found(format!("open {text}: {}", pinfold_common::error::root_cause(&error))))?;
         let store = Arc::new(store.with_fsync(true));
-        Ok(Target { store, name, folder: Some(text.into()), secrets: Vec::new(), scratch })
+        Ok(Target { store, busy_files: Arc::default(), name, folder: Some(text.into()), secrets: Vec::new(), scratch })
     }
 
     /// A prefix in the bucket of a server on this machine.
@@ -140,7 +144,14 @@ impl Target {
             "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" => Some("tester".to_owned()),
             _ => None,
         })?;
-        Ok(Target { store, name: name.to_owned(), folder: None, secrets, scratch: std::env::temp_dir() })
+        Ok(Target {
+            store,
+            busy_files: Arc::default(),
+            name: name.to_owned(),
+            folder: None,
+            secrets,
+            scratch: std::env::temp_dir(),
+        })
     }
 
     /// Returns the target that 0.3.0 has made for the same name, if there is one.

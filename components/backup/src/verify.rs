@@ -58,6 +58,12 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
     let mut verified =
         Verified { missing, unfinished, knows_its_gaps, replaced: snapshot.replaced, ..Verified::default() };
     let packs = catalog.packs.clone();
+    let has_gaps = verified.missing.blocks > 0;
+    for pack in packs.iter().filter(|_| has_gaps) {
+        let Some(error) = &pack.withheld else { continue };
+        verified.withheld_blocks += std::mem::take(&mut verified.missing).blocks;
+        verified.unreadable.insert(pack_path(&pack.name), error.message.clone());
+    }
     let mut outdated_indexes = BTreeSet::new();
     let mut runs = read_reached(target, &mut catalog, |_| true);
     while let Some(run) = runs.try_next().await? {

@@ -16,7 +16,8 @@ struct Bucket {
     busy: usize,
     is_elsewhere: bool,
     is_locked: bool,
-    has_archived_packs: bool,
+    /// The keys with this prefix are in an archive class.
+    archived: Option<&'static str>,
 }
 
 impl Bucket {
@@ -35,7 +36,7 @@ impl Bucket {
         let version = [("etag", "\"1\""), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")];
         match (method.as_str(), self.objects.get(key)) {
             ("GET", None) => refuse(StatusCode::NOT_FOUND, "NoSuchKey"),
-            ("GET", Some(_)) if self.has_archived_packs && key.ends_with(".car") => {
+            ("GET", Some(_)) if self.archived.is_some_and(|prefix| key.starts_with(prefix)) => {
                 refuse(StatusCode::FORBIDDEN, "InvalidObjectState")
             }
             ("GET", Some(data)) => {
@@ -110,7 +111,7 @@ async fn archived_packs_are_neither_called_damaged_nor_uploaded_again() {
     cluster.pin(0..4, 1000);
     cluster.pin(4..8, 1000);
     let first = push(&target, &cluster, last(1), &progress).await.unwrap();
-    bucket.lock().unwrap().has_archived_packs = true;
+    bucket.lock().unwrap().archived = Some("a/blocks/");
     let verified = verify(&target, first.manifest.clone(), true, &progress).await.unwrap();
     assert!(!verified.is_complete() && verified.damaged.is_empty(), "{verified:?}");
     // A restore goes on, because other packs may be readable.
@@ -122,10 +123,11 @@ async fn archived_packs_are_neither_called_damaged_nor_uploaded_again() {
 
     // Expiry now wants to rewrite the pack.
     cluster.pins.pop();
-    assert_eq!(push(&target, &cluster, last(1), &progress).await.unwrap().pruned.unwrap().backups, 1);
+    assert_eq!(push(&target, &cluster, last(1), &progress).await.unwrap().pruned.unwrap().unreadable_packs, 1);
     let third = push(&target, &cluster, last(1), &progress).await.unwrap();
     assert_eq!(third.uploaded_bytes, 0);
-    bucket.lock().unwrap().has_archived_packs = false;
+    // The packs are enough.
+    bucket.lock().unwrap().archived = Some("a/index/");
     assert!(verify(&target, third.manifest, false, &progress).await.unwrap().is_complete());
 }
 

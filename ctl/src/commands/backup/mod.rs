@@ -230,6 +230,10 @@ fn note_unfinished(gaps: &Gaps) {
 }
 
 fn note_kept_blocks(pruned: &Pruned) {
+    if pruned.unreadable_packs > 0 {
+        let packs = output::count(pruned.unreadable_packs, "archived or damaged pack");
+        output::note(format_args!("removed content stays in {packs}; see `ctl backup verify`"));
+    }
     if let Some(name) = &pruned.blocks_kept_for {
         output::note(format_args!(
             "no blocks are deleted until backup {name} has expired: it lacks blocks, and has no list of those that it never had"

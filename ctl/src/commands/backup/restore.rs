@@ -324,6 +324,7 @@ impl Restore {
             Encoding::Json => output::print_json(&json!({
                 "name": name, "pins": self.pins, "size": self.bytes, "skipped": self.skipped, "expired": self.expired,
                 "refused": self.refused, "users": users, "missing_blocks": self.gaps.blocks, "damaged_blocks": self.damaged_blocks,
+                "withheld": self.reader.withheld.is_some(),
             }))?,
             Encoding::Text => output::print(&format!(
                 "restored {} with {} from {name}\n",
@@ -355,7 +356,10 @@ impl Restore {
             return Err(Failure::local("restoring", why));
         }
         if let Some(error) = &self.reader.withheld {
-            return Err(Failure::local("restoring", format_args!("some content was not restored: {error}")));
+            return Err(Failure::local(
+                "restoring",
+                format_args!("some content was not restored: {error}; `ctl backup verify` lists all such files"),
+            ));
         }
         if self.is_incomplete() {
             let missing = count(self.lost_blocks, "block");
