@@ -146,7 +146,7 @@ say "Ansible"
 role=deploy/ansible/roles/pinfold
 # Prints the role's set-up command, with the options of a file.
 role_command() {
-  sed -n 's/.*cmd: .* \(init .*\)/ctl \1/p' "$role/tasks/main.yml" \
+  sed -n '/ init --if-missing$/ { N; s/.* \(init .*\)\n.*pinfold_announce }}/ctl \1/p }' "$role/tasks/main.yml" \
     | sed "s/{{ pinfold_new_peer }}/$(sed -n 's/^ *pinfold_new_peer: //p' "$1" | tr -d '"')/"
 }
 grep -qx 'pinfold_environment: {}' "$role/defaults/main.yml" || fail "the role sets variables for existing peers"
