@@ -228,15 +228,12 @@ impl Target {
     /// Describes a failed read. [`is_withheld`] says whether the result rules out damage as the cause.
     pub(crate) fn unreadable(&self, path: &str, error: object_store::Error) -> Error {
         let failure = self.failed(&format!("read {path}"))(&error);
-        match error {
-            _ if self.is_folder() => failure,
-            _ if s3::is_archived(&error) => Error::rejected(format!(
+        if s3::is_archived(&error) {
+            return Error::rejected(format!(
                 "{failure}; the file is in an archive storage class; restore it with the tools of your provider, and try again"
-            )),
-            object_store::Error::PermissionDenied { .. } => Error::rejected(failure.message),
-            _ if s3::is_busy(&error) => Error::new(Code::Exhausted, failure.message),
-            _ => failure,
+            ));
         }
+        if s3::is_busy(&error) { Error::new(Code::Exhausted, failure.message) } else { failure }
     }
 
     /// The file appears only when it is complete and durable.

@@ -16,6 +16,7 @@ struct Bucket {
     busy: usize,
     is_elsewhere: bool,
     is_locked: bool,
+    denies_packs: bool,
     /// The keys with this prefix are in an archive class.
     archived: Option<&'static str>,
 }
@@ -38,6 +39,9 @@ impl Bucket {
             ("GET", None) => refuse(StatusCode::NOT_FOUND, "NoSuchKey"),
             ("GET", Some(_)) if self.archived.is_some_and(|prefix| key.starts_with(prefix)) => {
                 refuse(StatusCode::FORBIDDEN, "InvalidObjectState")
+            }
+            ("GET", Some(_)) if self.denies_packs && key.ends_with(".car") => {
+                refuse(StatusCode::FORBIDDEN, "AccessDenied")
             }
             ("GET", Some(data)) => {
                 let Some(range) = headers.get("range") else { return (version, data.clone()).into_response() };
@@ -146,4 +150,17 @@ async fn a_locked_bucket_takes_one_backup_after_the_other() {
     bucket.lock().unwrap().is_locked = false;
     back_up(1).await.unwrap().pruned.unwrap();
     assert!(target.list("locks").await.unwrap().is_empty());
+}
+
+/// Its encryption key may be lost for good.
+#[tokio::test]
+async fn a_repair_has_a_pack_uploaded_again_to_which_access_is_denied() {
+    let (bucket, target) = start().await;
+    let progress = Progress::default();
+    let mut cluster = Cluster::default();
+    cluster.pin(0..4, 1000);
+    let first = push(&target, &cluster, last(7), &progress).await.unwrap();
+    bucket.lock().unwrap().denies_packs = true;
+    assert!(!verify(&target, first.manifest, true, &progress).await.unwrap().is_complete());
+    assert!(push(&target, &cluster, last(7), &progress).await.unwrap().uploaded_bytes >= 4000);
 }
