@@ -18,6 +18,8 @@ use crate::tracker::Tracker;
 const INTERVAL: Duration = Duration::from_secs(3);
 /// A review rests at least this many times as long as it has worked.
 const REST_FACTOR: u32 = 50;
+/// A slow review of a small store has only waited, and needs no rest.
+const MAX_REST_PER_BLOCK: Duration = Duration::from_millis(10);
 /// Number of reviews after a change, because the node finishes a pin a little after the pinset has it.
 const REVIEWS_PER_CHANGE: u32 = 3;
 
@@ -59,7 +61,9 @@ impl Review {
                     Err(error) => tracing::debug!(%error, "cannot review the uploads without a pin; retrying"),
                 }
             }
-            doze(INTERVAL.max(began.elapsed() * REST_FACTOR)).await;
+            let blocks = u32::try_from(node.usage().blocks.unwrap_or(0)).unwrap_or(u32::MAX);
+            let rest = (began.elapsed() * REST_FACTOR).min(MAX_REST_PER_BLOCK * blocks);
+            doze(INTERVAL.max(rest)).await;
         }
     }
 

@@ -276,6 +276,11 @@ impl Run {
         self.step_started = Instant::now();
     }
 
+    /// The number of items that this run has counted.
+    pub fn items(&self) -> u64 {
+        self.worker.0.borrow().running.unwrap_or(0)
+    }
+
     /// How long the run has worked, without rests and pauses.
     pub fn worked(&self) -> Duration {
         self.worked + self.step_started.elapsed()

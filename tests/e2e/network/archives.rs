@@ -41,7 +41,7 @@ impl Mirror {
     /// Waits until the mirror has fetched all its pins, and its state meets a condition.
     async fn settles(&self, condition: impl Fn(&Value) -> bool) -> Value {
         eventually("the part of the mirror", || async {
-            let part = self.rest.send("GET /names/mirror").await.ok()?.json()["mirror"].clone();
+            let part = progress(self.rest.send("GET /names/mirror").await.ok()?.json()["mirror"].clone());
             let is_fetched = |pin: Value| pin["size"].is_u64();
             let pins = self.rest.send("GET /allocations").await.ok()?.lines::<Value>();
             (condition(&part) && pins.into_iter().all(is_fetched)).then_some(part)

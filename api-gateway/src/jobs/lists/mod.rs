@@ -35,6 +35,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// The pause after a round is at least this many times as long as the round, up to [`MAX_REST`].
 const REST_FACTOR: u32 = 10;
 const MAX_REST: Duration = Duration::from_secs(600);
+/// A slow round with few items has not worked but waited, for a disk or a leader, and needs no rest.
+const MAX_REST_PER_ITEM: Duration = Duration::from_millis(10);
 /// A shared list is not replaced for this long while it waits for its copies.
 const PENDING_SECONDS: u64 = 60;
 /// A mirror compares its pins with an unchanged list at this interval.
@@ -177,17 +179,23 @@ impl Lists {
         let started = Instant::now();
         let progress = self.update(&name.name, &input, &run).await;
         let progress = progress.map_err(|error| error.context(format!("the list {}", name.name)));
+        let rest = rest_after(started.elapsed(), run.items());
         run.finish(&progress);
 
         let pause = match progress {
             Ok(Progress::Done | Progress::Advanced) => TICK,
             Ok(Progress::Published | Progress::Waiting) | Err(_) => (last_pause * 2).min(MAX_PAUSE),
         };
-        let rest = (started.elapsed() * REST_FACTOR).min(MAX_REST);
         let next = Instant::now() + pause.max(rest);
         let is_done = matches!(progress, Ok(Progress::Done | Progress::Published));
         Round { input: is_done.then_some(input), pause, next }
     }
+}
+
+/// Keeps rounds over many pins from occupying the peer.
+fn rest_after(round: Duration, items: u64) -> Duration {
+    let for_items = MAX_REST_PER_ITEM * u32::try_from(items).unwrap_or(u32::MAX);
+    (round * REST_FACTOR).min(for_items).min(MAX_REST)
 }
 
 fn is_waiting_for_copies(name: &Name) -> bool {
@@ -198,4 +206,16 @@ fn is_waiting_for_copies(name: &Name) -> bool {
 /// Whether the name is a mirror that waits for its first list. It may have been removed and created again.
 fn is_fresh_mirror(name: &Name) -> bool {
     name.mirroring.is_some() && name.versions.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_round_with_many_items_is_followed_by_a_long_rest() {
+        let slow = Duration::from_secs(8);
+        assert!(rest_after(slow, 30) < TICK);
+        assert_eq!(rest_after(slow, 1_000_000), Duration::from_secs(80));
+    }
 }

@@ -112,11 +112,11 @@ struct Encoder<'a> {
 
 impl Encoder<'_> {
     fn push(&mut self, pin: &Pin) -> Vec<Piece> {
+        self.run.count(1);
         let mut blocks = Vec::new();
         if let Some(writer) = &mut self.writer
             && let Some(entry) = self.selection.entry(pin)
         {
-            self.run.count(1);
             writer.push(&entry, &mut blocks);
         }
         self.new_pieces(blocks)

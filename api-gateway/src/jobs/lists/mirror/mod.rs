@@ -66,7 +66,7 @@ impl Mirror<'_> {
         run.count(listed.pins);
         let own = self.operations.cluster.view().peerset.cluster_id.clone();
         let order = Order::new(own, mirroring.slice, listed.bytes);
-        let held = self.held(&order).await?;
+        let held = self.held(&order, run).await?;
         let is_approved = mirroring.approved == list;
         let budget_bytes = budget(mirroring.space_bytes, file_bytes);
 
@@ -79,6 +79,7 @@ impl Mirror<'_> {
             splitter.push(&entry);
         }
         let parts = splitter.finish(self.operations).await?;
+        run.count((parts.inner.len() + parts.folders.len()) as u64);
         let budget_bytes = budget_bytes.saturating_sub(parts.folder_bytes);
 
         let now = Timestamp::now().seconds;
@@ -149,11 +150,12 @@ impl Mirror<'_> {
     }
 
     /// Returns the pins of this mirror, sorted by ID.
-    async fn held(&self, order: &Order) -> Result<Vec<Held>> {
+    async fn held(&self, order: &Order, run: &Run) -> Result<Vec<Held>> {
         let holder = part_holder(self.name).user;
         let mut held = Vec::new();
         let mut pins = pins(self.operations).await?;
         while let Some(pin) = pins.try_next().await? {
+            run.count(1);
             if pin.owners.contains(&holder) {
                 let is_direct = PinMode::of_depth(pin.max_depth) == PinMode::Direct;
                 let metadata = pin.options.iter().flat_map(|options| &options.metadata);
