@@ -44,6 +44,8 @@ const SEPARATE_SPARES: &str = "
 
 pub struct Pack {
     pub name: String,
+    /// The latest revision of its index.
+    pub revision: u16,
     /// 0 if only its index exists, or if its size cannot be read.
     pub bytes: u64,
     /// The size of the blocks in its index.
@@ -121,9 +123,12 @@ impl Catalog {
 
         // An index without its pack still has the links to the blocks in other packs.
         let mut sizes = BTreeMap::new();
+        let mut revisions: HashMap<String, u16> = HashMap::new();
         for file in target.list(INDEXES).await? {
-            if layout::is_random_name(&file.name) {
-                sizes.insert(file.name, Some(0));
+            if let Some((name, revision)) = layout::index_name(&file.name) {
+                sizes.insert(name.to_owned(), Some(0));
+                let latest = revisions.entry(name.to_owned()).or_default();
+                *latest = revision.max(*latest);
             }
         }
         for file in target.list(PACKS).await? {
@@ -133,7 +138,10 @@ impl Catalog {
         }
 
         let mut packs = Vec::new();
-        let reads = stream::iter(sizes).map(|(name, bytes)| read_index(target.clone(), name, bytes, access));
+        let reads = stream::iter(sizes).map(|(name, bytes)| {
+            let revision = revisions.get(&name).copied().unwrap_or(0);
+            read_index(target.clone(), name, revision, bytes, access)
+        });
         let mut indexes = reads.buffered(PARALLEL_READS);
         while let Some((pack, index)) = indexes.try_next().await? {
             insert_entries(&mut connection, packs.len(), &index.entries).await?;
@@ -319,8 +327,14 @@ async fn insert_entries(connection: &mut SqliteConnection, pack: usize, entries:
 }
 
 /// Reads the index of a pack, and scans the pack for what the index lacks. `size` is `None` if it cannot be read.
-async fn read_index(target: Target, name: String, size: Option<u64>, access: Access) -> Result<(Pack, Index)> {
-    let file = target.get(&index_path(&name)).await;
+async fn read_index(
+    target: Target,
+    name: String,
+    mut revision: u16,
+    size: Option<u64>,
+    access: Access,
+) -> Result<(Pack, Index)> {
+    let file = target.get(&index_path(&name, revision)).await;
     if file.is_err() {
         target.check_present().await?;
     }
@@ -341,7 +355,7 @@ async fn read_index(target: Target, name: String, size: Option<u64>, access: Acc
         let has_grown = salvage::add_unlisted(&mut index, &pack.bytes);
         // An index that cannot be read now may know more than the scan, so it is not replaced.
         if access == Access::Write && has_grown && is_fully_known && file.is_ok() {
-            target.put(&index_path(&name), index.to_file()).await?;
+            revision = index.replace(&target, &name, revision).await?;
         }
     }
 
@@ -349,5 +363,5 @@ async fn read_index(target: Target, name: String, size: Option<u64>, access: Acc
         entry.damaged |= entry.end() > bytes;
     }
     let block_bytes = index.entries.iter().map(|entry| entry.length).sum();
-    Ok((Pack { name, bytes, block_bytes, is_fully_known, withheld }, index))
+    Ok((Pack { name, revision, bytes, block_bytes, is_fully_known, withheld }, index))
 }

@@ -29,6 +29,19 @@ pub fn pack_name(file: &str) -> Option<&str> {
     file.strip_suffix(".car").filter(|name| is_random_name(name))
 }
 
+/// The name of the pack that the index in this file describes, and the revision of the index.
+pub fn index_name(file: &str) -> Option<(&str, u16)> {
+    let (name, revision) = match file.split_once(".revision-") {
+        Some((name, number)) => (name, number.parse().ok()?),
+        None => (file, 0),
+    };
+    (is_random_name(name) && index_file(name, revision) == file).then_some((name, revision))
+}
+
+pub fn index_file(pack: &str, revision: u16) -> String {
+    if revision == 0 { pack.to_owned() } else { format!("{pack}.revision-{revision}") }
+}
+
 pub fn is_backup_name(name: &str) -> bool {
     let fits = |(byte, pattern): (u8, u8)| match pattern {
         b'0' => byte.is_ascii_digit(),

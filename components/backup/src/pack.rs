@@ -9,7 +9,7 @@ use pinfold_common::{Cid, Error, Result};
 use prost::Message as _;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::layout::{INDEXES, PACKS};
+use crate::layout::{INDEXES, PACKS, index_file};
 use crate::target::Target;
 
 /// A pack is closed when it has this size, or this many blocks.
@@ -57,8 +57,8 @@ pub fn pack_path(name: &str) -> String {
     format!("{PACKS}/{name}.car")
 }
 
-pub fn index_path(name: &str) -> String {
-    format!("{INDEXES}/{name}")
+pub fn index_path(name: &str, revision: u16) -> String {
+    format!("{INDEXES}/{}", index_file(name, revision))
 }
 
 impl Entry {
@@ -100,6 +100,16 @@ impl Index {
     pub fn to_file(&self) -> Bytes {
         let bytes = self.encode_to_vec();
         [crate::sha256(&bytes), bytes].concat().into()
+    }
+
+    /// Replaces the latest revision of a pack's index. A locked bucket refuses that, and gets a further revision. Returns
+    /// the revision that was written.
+    pub async fn replace(&self, target: &Target, pack: &str, revision: u16) -> Result<u16> {
+        let file = self.to_file();
+        let Err(error) = target.put(&index_path(pack, revision), file.clone()).await else { return Ok(revision) };
+        let Some(next) = revision.checked_add(1).filter(|_| !target.is_folder()) else { return Err(error) };
+        target.put(&index_path(pack, next), file).await?;
+        Ok(next)
     }
 
     pub fn from_file(file: &[u8]) -> Option<Index> {
@@ -150,7 +160,7 @@ impl Packer<'_> {
         let name = crate::random_name();
         self.uploads.push(AbortOnDropHandle::new(tokio::spawn(async move {
             target.put(&pack_path(&name), pack.into()).await?;
-            target.put(&index_path(&name), index).await
+            target.put(&index_path(&name, 0), index).await
         })));
         Ok(())
     }

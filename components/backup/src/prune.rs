@@ -173,10 +173,14 @@ async fn compact(
     for (number, pack) in packs.iter().enumerate() {
         if is_obsolete[number] {
             lock.delete(&pack_path(&pack.name)).await?;
-            lock.delete(&index_path(&pack.name)).await?;
+            lock.delete(&index_path(&pack.name, 0)).await?;
+            for revision in 1..=pack.revision {
+                // It is younger than its pack, and may still be locked. A later expiry tries again.
+                let _ = lock.delete(&index_path(&pack.name, revision)).await;
+            }
             deleted_bytes += pack.bytes;
         } else if damaged_packs.contains(&number) {
-            salvage::mark_damage(target, &pack.name, pack.bytes).await?;
+            salvage::mark_damage(target, &pack.name, pack.revision, pack.bytes).await?;
         }
     }
     let unreadable_packs = selected.iter().zip(&is_obsolete).filter(|(before, after)| before != after).count();

@@ -119,9 +119,9 @@ fn section_at(pack: &Bytes, position: usize) -> Option<(Verified, Range<usize>)>
 /// entries stay: they have the links to the blocks below, and a disk that fails now may work later.
 ///
 /// The caller must hold the lock.
-pub async fn mark_damage(target: &Target, name: &str, pack_bytes: u64) -> Result<()> {
+pub async fn mark_damage(target: &Target, name: &str, revision: u16, pack_bytes: u64) -> Result<()> {
     // Without a usable index, every reader scans the pack, and finds only its intact blocks.
-    let Ok(Some(file)) = target.get(&index_path(name)).await else { return target.check_present().await };
+    let Ok(Some(file)) = target.get(&index_path(name, revision)).await else { return target.check_present().await };
     let Some(old) = Index::from_file(&file) else { return Ok(()) };
     let Salvaged { bytes: pack, error } = read(target, &pack_path(name), 0..pack_bytes).await?;
     if error.as_ref().is_some_and(is_withheld) {
@@ -137,10 +137,6 @@ pub async fn mark_damage(target: &Target, name: &str, pack_bytes: u64) -> Result
     }
     let mut index = Index { entries };
     add_unlisted(&mut index, &pack);
-    target.put(&index_path(name), index.to_file()).await.map_err(|error| {
-        Error::new(
-            error.code,
-            format!("{error}; if the target is locked, it cannot be mended, so back up to a new one"),
-        )
-    })
+    index.replace(target, name, revision).await?;
+    Ok(())
 }

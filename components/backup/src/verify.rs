@@ -102,7 +102,8 @@ pub async fn verify(target: &Target, manifest: Manifest, repair: bool, progress:
     if repair && !outdated_indexes.is_empty() {
         let marking = async {
             for number in outdated_indexes {
-                salvage::mark_damage(target, &packs[number].name, packs[number].bytes).await?;
+                let pack = &packs[number];
+                salvage::mark_damage(target, &pack.name, pack.revision, pack.bytes).await?;
             }
             Ok(())
         };

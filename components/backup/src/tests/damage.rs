@@ -161,7 +161,7 @@ async fn of_two_copies_of_a_block_the_intact_one_is_read_and_kept() {
         // An interrupted prune leaves blocks twice.
         let twin = random_name();
         std::fs::copy(&files(folder.path(), "blocks")[0], folder.path().join(pack::pack_path(&twin))).unwrap();
-        std::fs::copy(&files(folder.path(), "index")[0], folder.path().join(pack::index_path(&twin))).unwrap();
+        std::fs::copy(&files(folder.path(), "index")[0], folder.path().join(pack::index_path(&twin, 0))).unwrap();
         damage_block(&target, &files(folder.path(), "blocks")[damaged_copy], &cluster.blocks[&root]);
         assert_eq!(restorable(&target, &manifest).await.len(), 11);
 

@@ -152,6 +152,35 @@ async fn a_locked_bucket_takes_one_backup_after_the_other() {
     assert!(target.list("locks").await.unwrap().is_empty());
 }
 
+#[tokio::test]
+async fn damage_in_a_locked_bucket_is_mended() {
+    let (bucket, target) = start().await;
+    bucket.lock().unwrap().is_locked = true;
+    let damage = |prefix: &str| {
+        let mut bucket = bucket.lock().unwrap();
+        let (_, file) = bucket.objects.iter_mut().find(|(key, _)| key.starts_with(prefix)).unwrap();
+        let mut bytes = file.to_vec();
+        bytes[file.len() - 1] ^= 1;
+        *file = bytes.into();
+    };
+    let progress = Progress::default();
+    let mut cluster = Cluster::default();
+    cluster.pin(0..4, 1000);
+    let first = push(&target, &cluster, last(7), &progress).await.unwrap().manifest;
+
+    damage("a/index/");
+    assert_eq!(push(&target, &cluster, last(7), &progress).await.unwrap().uploaded_bytes, 0);
+    damage("a/blocks/");
+    assert!(!verify(&target, first.clone(), true, &progress).await.unwrap().is_complete());
+    push(&target, &cluster, last(7), &progress).await.unwrap();
+    assert!(verify(&target, first, false, &progress).await.unwrap().is_complete());
+
+    bucket.lock().unwrap().is_locked = false;
+    cluster.pins.clear();
+    push(&target, &cluster, last(1), &progress).await.unwrap().pruned.unwrap();
+    assert!(target.list("index").await.unwrap().is_empty());
+}
+
 /// Its encryption key may be lost for good.
 #[tokio::test]
 async fn a_repair_has_a_pack_uploaded_again_to_which_access_is_denied() {
