@@ -18,8 +18,8 @@ use crate::tracker::Tracker;
 const INTERVAL: Duration = Duration::from_secs(3);
 /// A review rests at least this many times as long as it has worked.
 const REST_FACTOR: u32 = 50;
-/// A slow review of a small store has only waited, and needs no rest.
-const MAX_REST_PER_BLOCK: Duration = Duration::from_millis(10);
+/// Slow work on few blocks or uploads has only waited, and needs no rest.
+const MAX_REST_PER_ITEM: Duration = Duration::from_millis(10);
 /// Number of reviews after a change, because the node finishes a pin a little after the pinset has it.
 const REVIEWS_PER_CHANGE: u32 = 3;
 
@@ -46,6 +46,10 @@ impl Review {
     }
 
     pub async fn run(&self, node: &EmbeddedNode) {
+        tokio::join!(self.review_changes(node), save_changes(node));
+    }
+
+    async fn review_changes(&self, node: &EmbeddedNode) {
         let mut seen = None;
         let mut due = 0;
         loop {
@@ -61,9 +65,7 @@ impl Review {
                     Err(error) => tracing::debug!(%error, "cannot review the uploads without a pin; retrying"),
                 }
             }
-            let blocks = u32::try_from(node.usage().blocks.unwrap_or(0)).unwrap_or(u32::MAX);
-            let rest = (began.elapsed() * REST_FACTOR).min(MAX_REST_PER_BLOCK * blocks);
-            doze(INTERVAL.max(rest)).await;
+            rest(began, node.usage().blocks.unwrap_or(0)).await;
         }
     }
 
@@ -94,4 +96,25 @@ impl Review {
             seconds_left: time_left.map(|time| time.as_secs()),
         }
     }
+}
+
+/// Keeps the list up to date from which a rebuild of the index restores the uploads.
+async fn save_changes(node: &EmbeddedNode) {
+    let mut has_failed = false;
+    loop {
+        let began = Instant::now();
+        let saved = node.save_unpinned_list().await;
+        if let Err(error) = &saved
+            && !has_failed
+        {
+            tracing::warn!(%error, "cannot save the list of uploads without a pin; retrying");
+        }
+        has_failed = saved.is_err();
+        rest(began, node.unpinned_sums().uploads).await;
+    }
+}
+
+async fn rest(began: Instant, items: u64) {
+    let for_items = MAX_REST_PER_ITEM * u32::try_from(items).unwrap_or(u32::MAX);
+    doze((began.elapsed() * REST_FACTOR).min(for_items).max(INTERVAL)).await;
 }

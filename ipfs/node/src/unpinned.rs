@@ -35,6 +35,10 @@ impl EmbeddedNode {
         Ok(self.0.store.measure_unpinned().await?)
     }
 
+    pub async fn save_unpinned_list(&self) -> Result<()> {
+        Ok(self.0.store.save_unpinned_list().await?)
+    }
+
     pub async fn lack_of_pins(&self) -> Result<u64> {
         // What failed uploads have left goes first.
         self.0.store.end_temp_pins().await?;

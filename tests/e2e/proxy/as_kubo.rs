@@ -95,6 +95,22 @@ async fn unpinned_content_yields_only_to_pins_and_to_a_requested_collection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unpinned_content_is_still_served_after_a_rebuild_of_the_index() {
+    let cluster = start(Vec::new()).await;
+    let cid = Rpc(&cluster, ANN).add("pin=false", 1, MB).await.unwrap();
+    let store = cluster.peer(0).folder.join("ipfs");
+    eventually("the list of uploads", || async { store.join("unpinned.jsonl").exists() }).await;
+    cluster.peer(0).kill().await;
+    std::fs::write(store.join("store.db.is-damaged"), "").unwrap();
+    cluster.peer(0).resume().await;
+    eventually("the content", || async {
+        let reply = Request::line(&format!("GET /ipfs/{cid}")).send(&cluster.port(0, "ipfs.gateway")).await;
+        reply.is_ok_and(|reply| reply.body == content::bytes(1, MB))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unpinned_content_is_charged_but_not_beside_its_pin() {
     let cluster = with_tenants().await;
     let bob = Rpc(&cluster, BOB);

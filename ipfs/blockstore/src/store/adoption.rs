@@ -72,6 +72,10 @@ impl Store {
         *self.shared.adoption.lock()
     }
 
+    pub(super) fn is_rebuilding(&self) -> bool {
+        self.adoption().is_some_and(|adoption| adoption.is_rebuild)
+    }
+
     /// Carries out the [`adoption`](Store::adoption).
     pub async fn adopt(&self, run: &mut Run) -> Result<()> {
         if self.adoption().is_none() {
@@ -85,6 +89,9 @@ impl Store {
         }
         while self.link_legacy_pins().await? {
             run.step(0).await;
+        }
+        if self.is_rebuilding() {
+            self.restore_unpinned().await?;
         }
         while self.trace().await? > 0 {
             run.step(0).await;

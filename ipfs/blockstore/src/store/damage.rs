@@ -109,7 +109,7 @@ impl Store {
                  other peers, and replaced slowly"
             ));
         }
-        if self.adoption().is_some_and(|adoption| adoption.is_rebuild) {
+        if self.is_rebuilding() {
             let warning = "the index of the blocks was lost or damaged, and is being rebuilt; check the disk; blocks that cannot be \
              saved come from other peers";
             return Some(warning.to_owned());

@@ -21,6 +21,7 @@ mod temp_pins;
 #[cfg(test)]
 mod tests;
 mod unpinned;
+mod unpinned_list;
 mod uploads;
 
 use std::collections::HashSet;
@@ -28,7 +29,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -107,6 +108,9 @@ struct Shared {
     uploads: Mutex<uploads::Uploads>,
     unpinned: Mutex<UnpinnedSums>,
     unpinned_turn: tokio::sync::Mutex<()>,
+    /// Number of changes to the uploads without a pin: so far, and when their list was last saved.
+    unpinned_changes: AtomicU64,
+    saved_unpinned_changes: tokio::sync::Mutex<Option<u64>>,
     /// Limits the memory of the blocks that are queued or being written.
     queue_space: Arc<Semaphore>,
     /// Signals that a transaction has left changes that are not passed on yet.
@@ -198,6 +202,8 @@ impl Store {
         if !self.is_index_damaged() {
             // If this fails, garbage stays a little longer.
             let _ = self.save_running_time().await;
+            // The next start tries again.
+            let _ = self.save_unpinned_list().await;
         }
         self.shared.database.close().await;
     }
@@ -229,6 +235,8 @@ impl Shared {
             uploads: Mutex::default(),
             unpinned: Mutex::default(),
             unpinned_turn: tokio::sync::Mutex::default(),
+            unpinned_changes: AtomicU64::new(0),
+            saved_unpinned_changes: tokio::sync::Mutex::default(),
             queue_space: Arc::new(Semaphore::new(put::QUEUED_BYTES)),
             unsettled: Notify::new(),
             found_damage: Arc::default(),

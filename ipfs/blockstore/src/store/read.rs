@@ -79,7 +79,7 @@ impl Store {
     async fn read_run(&self, cids: &[Cid], reader: Reader, proof: Proof) -> Result<Vec<Option<Verified>>> {
         let cids = cids[..cids.len().min(RUN_BLOCKS)].to_vec();
         // A rebuild does not know which blocks were removed, so all count as removed until a pin needs them again.
-        let is_rebuilding = self.adoption().is_some_and(|adoption| adoption.is_rebuild) || self.is_moving_blocks();
+        let is_rebuilding = self.is_rebuilding() || self.is_moving_blocks();
         let query = concat!(
             "SELECT b.size IS NOT NULL, ifnull(b.holds, 0) = 0 AND (?2 OR b.removed IS 1 OR b.released_at IS ?3),
                 s.data, CAST(b.checksum AS BLOB)

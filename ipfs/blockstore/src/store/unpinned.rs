@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use pinfold_base::{Cid, PinMode};
 use serde_json::json;
@@ -50,6 +51,19 @@ pub struct UnpinnedSums {
     pub charged: BTreeMap<String, u64>,
 }
 
+impl Unpinned {
+    /// Returns the ID of the new row.
+    pub(super) async fn insert(&self, connection: &mut SqliteConnection) -> sqlx::Result<i64> {
+        let insert = sqlx::query("INSERT INTO unpinned (user, is_charged, bytes) VALUES (?, ?, ?)");
+        let insert = insert.bind(&self.user).bind(self.is_charged).bind(self.bytes.cast_signed());
+        let id = insert.execute(connection).await?.last_insert_rowid();
+        if !(FIRST_ID..2 * FIRST_ID).contains(&id) {
+            return Err(contradiction("an upload has got the ID of a pin"));
+        }
+        Ok(id)
+    }
+}
+
 impl UnpinnedSums {
     pub fn own_bytes(&self) -> u64 {
         self.bytes.saturating_sub(self.shared_bytes)
@@ -86,6 +100,7 @@ impl Store {
 
     /// Returns some of the uploads whose IDs are above `after`, the oldest first.
     pub async fn unpinned_after(&self, after: i64, user: Option<&str>) -> Result<Vec<KeptUpload>> {
+        self.check_unpinned_restored()?;
         if !self.shared.has_unpinned() {
             return Ok(Vec::new());
         }
@@ -119,7 +134,7 @@ impl Store {
                     let mut writing = shared.begin().await?;
                     graph::release(&mut writing, &some, Release::Expired, &shared.clock).await?;
                     let deleted = delete(&mut writing, &some).await?;
-                    shared.commit_unpinned(writing, None, &deleted).await
+                    shared.commit_unpinned(writing, &[], &deleted).await
                 };
                 shared.run("release uploads", work).await
             };
@@ -130,6 +145,7 @@ impl Store {
 
     /// Releases the uploads that lie wholly within these DAGs. `None` stands for all users.
     pub async fn release_unpinned_within(&self, roots: &[Cid], user: Option<&str>) -> Result<()> {
+        self.check_unpinned_restored()?;
         if roots.is_empty() || !self.shared.has_unpinned() {
             return Ok(());
         }
@@ -205,14 +221,18 @@ impl Shared {
         Ok(())
     }
 
+    pub(super) async fn create_unpinned_table(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
+        if !self.has_unpinned() && !has_table(connection).await? {
+            sqlx::query(TABLE).execute(&mut *connection).await?;
+            let start = sqlx::query("INSERT INTO sqlite_sequence VALUES ('unpinned', ?)").bind(FIRST_ID);
+            start.execute(connection).await?;
+        }
+        Ok(())
+    }
+
     async fn keep(&self, temp_pin: &TempPin, mut upload: Unpinned) -> sqlx::Result<()> {
         let mut writing = self.begin().await?;
-        if !self.has_unpinned() && !has_table(&mut writing).await? {
-            sqlx::query(TABLE).execute(&mut *writing).await?;
-            let start = sqlx::query("INSERT INTO sqlite_sequence VALUES ('unpinned', ?)").bind(FIRST_ID);
-            start.execute(&mut *writing).await?;
-        }
-
+        self.create_unpinned_table(&mut writing).await?;
         let same =
             "SELECT u.id FROM links own CROSS JOIN links l INDEXED BY parents ON l.child = own.child AND l.parent < 0
             CROSS JOIN unpinned u ON u.id = -l.parent WHERE own.parent = -?1 AND user = ?2
@@ -223,31 +243,27 @@ impl Shared {
         let replaced = delete(&mut writing, &same).await?;
         upload.bytes = upload.bytes.max(replaced.iter().map(|earlier| earlier.bytes).sum());
 
-        let insert = sqlx::query("INSERT INTO unpinned (user, is_charged, bytes) VALUES (?, ?, ?)");
-        let insert = insert.bind(&upload.user).bind(upload.is_charged).bind(upload.bytes.cast_signed());
-        let id = insert.execute(&mut *writing).await?.last_insert_rowid();
-        if !(FIRST_ID..2 * FIRST_ID).contains(&id) {
-            return Err(contradiction("an upload has got the ID of a pin"));
-        }
+        let id = upload.insert(&mut writing).await?;
         let copy = sqlx::query("INSERT INTO links SELECT -?, child FROM links WHERE parent = -?");
         if copy.bind(id).bind(temp_pin.id).execute(&mut *writing).await?.rows_affected() == 0 {
             return writing.rollback().await;
         }
-        self.commit_unpinned(writing, Some(&upload), &replaced).await
+        self.commit_unpinned(writing, &[upload], &replaced).await
     }
 
-    async fn commit_unpinned(
+    pub(super) async fn commit_unpinned(
         &self,
         writing: Writing,
-        added: Option<&Unpinned>,
+        added: &[Unpinned],
         deleted: &[Unpinned],
     ) -> sqlx::Result<()> {
         // The sums must change in the order of the transactions.
         let _turn = self.unpinned_turn.lock().await;
         self.commit(writing).await?;
         let mut sums = self.unpinned.lock();
-        added.into_iter().for_each(|upload| sums.add(upload, 1));
+        added.iter().for_each(|upload| sums.add(upload, 1));
         deleted.iter().for_each(|upload| sums.subtract(upload));
+        self.unpinned_changes.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -62,3 +62,29 @@ async fn repeated_and_pinned_blocks_free_no_space() {
     assert_eq!(store.measure_unpinned().await.unwrap(), expected);
     assert_eq!(store.unpinned_sums().own_bytes(), expected);
 }
+
+#[tokio::test]
+async fn uploads_without_a_pin_outlast_a_rebuild_and_an_interrupted_rebuild() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut store = open(&folder).await;
+    let blocks = tree(0, 20);
+    keep(&store, "bob", &blocks).await;
+    let sums = store.unpinned_sums();
+    keep(&store, "eve", &[leaf(1000, 10)]).await;
+    store.save_unpinned_list().await.unwrap();
+    store.release_unpinned_within(&[*leaf(1000, 10).cid()], None).await.unwrap();
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 1);
+
+    for _ in 0..2 {
+        fs::write(folder.path().join("store.db.is-damaged"), "").unwrap();
+        store.close().await;
+        store = open(&folder).await;
+        store.save_unpinned_list().await.unwrap();
+    }
+    assert!(store.unpinned_after(0, None).await.unwrap_err().to_string().contains("being rebuilt"));
+    adopt(&store).await;
+    store.restore_unpinned().await.unwrap();
+    store.collect(Cutoff::Age(0), Rescued::Release, u32::MAX, u64::MAX).await.unwrap();
+    assert_eq!(count_intact(&store, &blocks).await, blocks.len());
+    assert_eq!(store.unpinned_sums(), sums);
+}
