@@ -98,16 +98,18 @@ impl Operations {
     /// Whoever owns the name `self` keeps it.
     pub async fn default_key(&self, user: &User) -> Result<String> {
         user.require_own(Permission::Read)?;
-        let owner = self.all_names().await?.into_iter().find(|name| name.name == DEFAULT_KEY).map(|name| name.owner);
+        let all = self.all_names().await?;
+        let owner = all.iter().find(|name| name.name == DEFAULT_KEY).map(|name| name.owner.as_str());
         let accounts = self.accounts.list()?.users;
         let is_restricted = |name: &str| accounts.iter().any(|known| known.name == name && known.role() != Role::Admin);
-        let is_shared = owner.as_deref().is_none_or(|owner| !is_restricted(owner)) && !is_restricted(user.name());
-        if is_shared || owner.as_deref() == Some(user.name()) {
+        let is_shared = owner.is_none_or(|owner| !is_restricted(owner)) && !is_restricted(user.name());
+        if is_shared || owner == Some(user.name()) {
             return Ok(DEFAULT_KEY.to_owned());
         }
         // The names of users have characters that other names cannot have.
         let hash = ring::digest::digest(&ring::digest::SHA256, user.name().as_bytes());
-        Ok(format!("{DEFAULT_KEY}-{}", hex::encode(&hash.as_ref()[..USER_HASH_BYTES])))
+        let usual = format!("{DEFAULT_KEY}-{}", hex::encode(&hash.as_ref()[..USER_HASH_BYTES]));
+        Ok(own_or_free_label(&usual, user.name(), &all))
     }
 
     pub async fn export_key(&self, user: &User, name: &str) -> Result<Vec<u8>> {
@@ -151,4 +153,22 @@ fn may_end_domains(user: &User, name: &Name) -> Result<()> {
 fn may_touch_key(user: &User, name: &Name) -> Result<()> {
     let only = "the key of a name is only for administrators, and for its owner with a password";
     require_owner(user, name).map_err(|error| error.context(only))
+}
+
+/// Anybody can take the usual label of a user's default key. That user then gets the label with a number.
+fn own_or_free_label(usual: &str, user: &str, all: &[Name]) -> String {
+    let is_numbered =
+        |label: &str| label.rsplit_once('-').is_some_and(|(start, end)| start == usual && end.parse::<u32>().is_ok());
+    let similar: Vec<&Name> = all.iter().filter(|name| name.name == usual || is_numbered(&name.name)).collect();
+    let own = similar.iter().filter(|name| name.owner == user && !name.orphaned);
+    if let Some(label) = own.map(|name| &name.name).min() {
+        return label.clone();
+    }
+    let mut label = usual.to_owned();
+    let mut number = 1;
+    while similar.iter().any(|name| name.name == label) {
+        number += 1;
+        label = format!("{usual}-{number}");
+    }
+    label
 }

@@ -156,6 +156,22 @@ async fn tenants_have_their_own_keys_and_removing_one_unpins_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nobody_can_block_the_default_key_of_another_user() {
+    // With the first 6 bytes of the SHA-256 hash of "bob".
+    const USUAL_LABEL: &str = "self-81b637d8fcd2";
+    let cluster = with_tenants().await;
+    let bob = Rpc(&cluster, BOB);
+    let eve = Rpc(&cluster, EVE);
+    let taken = eve.ok(&format!("key/gen?arg={USUAL_LABEL}")).await.json();
+    let publish = format!("name/publish?arg={}", bob.add("", 1, 100).await.unwrap());
+    let own = bob.ok(&publish).await.json();
+    assert_ne!(own["Name"], taken["Id"]);
+
+    eve.ok(&format!("key/rm?arg={USUAL_LABEL}")).await;
+    assert_eq!(bob.ok(&publish).await.json(), own);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_pin_is_taken_back_unless_somebody_else_has_asked_for_it() {
     let cluster = start_peers(2, Vec::new()).await;
     let rpc = Rpc(&cluster, ANN);
