@@ -73,7 +73,7 @@ impl Bitswap {
             swarm,
             links: Mutex::default(),
             inbox: Inbox::default(),
-            leaving: MemoryLimit::new(LEAVING_BYTES),
+            leaving: MemoryLimit::new(receive::shared_budget(LEAVING_BYTES)),
             server: OnceLock::new(),
             readers,
         }

@@ -46,8 +46,16 @@ pub struct Inbox {
 
 impl Default for Inbox {
     fn default() -> Inbox {
-        Inbox { arriving: MemoryLimit::new(ARRIVING_BYTES), arrived: Arc::new(Semaphore::new(ARRIVED_BYTES)) }
+        Inbox {
+            arriving: MemoryLimit::new(shared_budget(ARRIVING_BYTES)),
+            arrived: Arc::new(Semaphore::new(shared_budget(ARRIVED_BYTES))),
+        }
     }
+}
+
+/// Fits memory that all nodes share to the limit of this process. It stays enough for one node.
+pub fn shared_budget(full_bytes: usize) -> usize {
+    pinfold_base::cgroup::budget(full_bytes).max(NODE_BYTES)
 }
 
 async fn reserve(memory: &Arc<Semaphore>, bytes: usize) -> io::Result<OwnedSemaphorePermit> {
