@@ -149,6 +149,7 @@ async fn tenants_have_their_own_keys_and_removing_one_unpins_nothing() {
         assert_eq!(pin.send(&cluster.peer(0).api).await.unwrap().json()["expire_at"], "0001-01-01T00:00:00Z");
         eve.ok(&format!("pin/rm?arg={cid}")).await;
     }
+    assert!(as_ann(&cluster, 0, &["name", "ls"], "").await.contains("key \"Site.example.org\""));
     let ann = Rpc(&cluster, ANN);
     ann.ok("key/gen?arg=mine").await;
     assert_eq!(ann.call("key/rename?arg=mine&arg=blog&force=true").await.status, 403);

@@ -24,7 +24,7 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
         let note = match (text::has_problem(name), &name.pending) {
             (true, _) => Cell::new(format!("see `ctl name history {}`", name.name), Tone::Bad),
             (false, Some(pending)) => format!("version {} is pending", pending.number).into(),
-            (false, None) => name.domains.join(", ").into(),
+            (false, None) => other_names(name).into(),
         };
         let number = current.number.to_string();
         let changed = text::ago(current.time, Timestamp::now());
@@ -38,6 +38,15 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
         ])?;
     }
     table.finish()
+}
+
+/// The domains of a name, and what its key is called in Kubo's API.
+fn other_names(name: &Name) -> String {
+    let mut others = name.domains.clone();
+    if !name.key_name.is_empty() {
+        others.push(format!("key {:?}", name.key_name));
+    }
+    others.join(", ")
 }
 
 pub async fn history(client: &Client, encoding: Encoding, name: String) -> Outcome {
