@@ -21,6 +21,8 @@ use crate::{Error, Result, VERSION, http_client};
 pub const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
 /// Timeout of a request over HTTP.
 const HTTP_DEADLINE: Duration = Duration::from_secs(10);
+/// Maximum pause that a collector can ask for.
+const MAX_PAUSE: Duration = Duration::from_secs(600);
 /// Minimum time between two warnings about lost traces.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -86,7 +88,11 @@ impl Traces {
                     .with_http()
                     .with_protocol(opentelemetry_otlp::Protocol::HttpBinary)
                     .with_endpoint(&export.endpoint)
-                    .with_http_client(Client { client, runtime: runtime.handle().clone() })
+                    .with_http_client(Client {
+                        client,
+                        runtime: runtime.handle().clone(),
+                        paused_until: Mutex::default(),
+                    })
                     .build()
             }
         };
@@ -188,15 +194,25 @@ fn add_conventions(span: &mut SpanData) {
 struct Client {
     client: reqwest::Client,
     runtime: Handle,
+    /// The library obeys `Retry-After` only within one batch.
+    paused_until: Mutex<Option<Instant>>,
 }
 
 #[async_trait::async_trait]
 impl HttpClient for Client {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        if self.paused_until.lock().is_some_and(|end| Instant::now() < end) {
+            return Err("the collector has asked for a pause".into());
+        }
         let (head, body) = request.into_parts();
         // This also turns a password in the URL into a header.
         let request = self.client.post(head.uri.to_string()).headers(head.headers).body(body);
         let response = self.runtime.spawn(async move { request.send().await }).await??;
+        if !response.status().is_success()
+            && let Some(pause) = http_client::retry_after(response.headers())
+        {
+            *self.paused_until.lock() = Some(Instant::now() + pause.min(MAX_PAUSE));
+        }
         // Only the status and the headers decide what happens next.
         Ok(Response::from(response).map(|_| Bytes::new()))
     }
@@ -204,7 +220,7 @@ impl HttpClient for Client {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read as _;
+    use std::io::{Read as _, Write as _};
 
     use opentelemetry::trace::{Tracer as _, TracerProvider as _};
 
@@ -230,5 +246,24 @@ mod tests {
             let heard = String::from_utf8_lossy(&heard);
             assert!(expected.iter().all(|part| heard.contains(part)), "{expected:?} in {heard:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_collector_gets_the_pause_that_it_asks_for() {
+        let collector = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", collector.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let (mut connection, _) = collector.accept().unwrap();
+            assert!(connection.read(&mut [0; 4096]).unwrap() > 0);
+            connection.write_all(b"HTTP/1.1 429 Busy\r\nRetry-After: 300\r\nContent-Length: 0\r\n\r\n").unwrap();
+        });
+        let client = Client {
+            client: http_client::builder().no_proxy().build().unwrap(),
+            runtime: Handle::current(),
+            paused_until: Mutex::default(),
+        };
+        let send = || client.send_bytes(Request::post(&url).body(Bytes::new()).unwrap());
+        assert_eq!(send().await.unwrap().status(), 429);
+        assert!(send().await.unwrap_err().to_string().contains("pause"));
     }
 }
