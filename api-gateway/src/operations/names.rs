@@ -99,17 +99,21 @@ impl Operations {
     pub async fn default_key(&self, user: &User) -> Result<String> {
         user.require_own(Permission::Read)?;
         let all = self.all_names().await?;
-        let owner = all.iter().find(|name| name.name == DEFAULT_KEY).map(|name| name.owner.as_str());
-        let accounts = self.accounts.list()?.users;
-        let is_restricted = |name: &str| accounts.iter().any(|known| known.name == name && known.role() != Role::Admin);
-        let is_shared = owner.is_none_or(|owner| !is_restricted(owner)) && !is_restricted(user.name());
-        if is_shared || owner == Some(user.name()) {
-            return Ok(DEFAULT_KEY.to_owned());
-        }
+        let plain = all.iter().find(|name| name.name == DEFAULT_KEY);
         // The names of users have characters that other names cannot have.
         let hash = ring::digest::digest(&ring::digest::SHA256, user.name().as_bytes());
         let usual = format!("{DEFAULT_KEY}-{}", hex::encode(&hash.as_ref()[..USER_HASH_BYTES]));
-        Ok(own_or_free_label(&usual, user.name(), &all))
+        let personal = own_or_free_label(&usual, user.name(), &all);
+
+        let accounts = self.accounts.list()?.users;
+        let is_restricted = |name: &str| accounts.iter().any(|known| known.name == name && known.role() != Role::Admin);
+        let uses_plain = match plain {
+            None => !is_restricted(user.name()),
+            // The removal of its owner must not change the key of anybody else.
+            Some(name) if name.orphaned => !is_restricted(user.name()) && all.iter().all(|name| name.name != personal),
+            Some(name) => name.owner == user.name() || (!is_restricted(&name.owner) && !is_restricted(user.name())),
+        };
+        Ok(if uses_plain { DEFAULT_KEY.to_owned() } else { personal })
     }
 
     pub async fn export_key(&self, user: &User, name: &str) -> Result<Vec<u8>> {

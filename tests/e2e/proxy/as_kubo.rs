@@ -173,6 +173,18 @@ async fn nobody_can_block_the_default_key_of_another_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_administrator_keeps_the_default_key_when_the_owner_of_self_is_removed() {
+    let cluster = with_tenants().await;
+    let ann = Rpc(&cluster, ANN);
+    let cid = Rpc(&cluster, EVE).add("", 1, 100).await.unwrap();
+    ctl(&cluster, 0, &["--basic-auth=eve:eve-password", "publish", "self", &cid], "").await;
+    let publish = format!("name/publish?arg={cid}");
+    let own = ann.ok(&publish).await.json();
+    as_ann(&cluster, 0, &["user", "rm", "eve"], "").await;
+    assert_eq!(ann.ok(&publish).await.json(), own);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_pin_is_taken_back_unless_somebody_else_has_asked_for_it() {
     let cluster = start_peers(2, Vec::new()).await;
     let rpc = Rpc(&cluster, ANN);
