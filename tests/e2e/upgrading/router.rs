@@ -22,7 +22,7 @@ async fn an_upgraded_mirror_opens_no_port_on_its_router() {
     // A mirror that 0.3.0 has created has no setting for UPnP.
     home.program = previous.join("ctl");
     let mirror = home.start_mirror().await;
-    home.says("others cannot reach this peer").await;
+    home.says("through relays").await;
     stop(mirror).await;
     let file = home.folder.path().join("pinfold-mirror/peer0/service.json");
     let mut settings: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
@@ -33,8 +33,8 @@ async fn an_upgraded_mirror_opens_no_port_on_its_router() {
     for ctl in [previous.join("ctl"), TestCluster::ctl()] {
         home.program = ctl;
         let mirror = home.start_mirror().await;
-        home.says("others cannot reach this peer").await;
-        // With UPnP, the node would ask its router at once after this verdict.
+        home.says("through relays").await;
+        // The node knows now that nobody can dial it. With UPnP, it would ask its router at once.
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert_eq!(home.leases(), "");
         stop(mirror).await;
