@@ -18,6 +18,8 @@ const PAGES: [&str; 2] = ["the first version", "the second version"];
 pub struct Customers {
     folder: tempfile::TempDir,
     shared: String,
+    /// What the previous release has shown Eve as the name of the shared pin. She has not given it a name.
+    name_for_eve: Value,
     removed: String,
     history: Value,
 }
@@ -47,6 +49,7 @@ impl Customers {
 
         let shared = add(&bob, folder.path(), "shared", SHARED).await;
         eve.run(&["pin", "add", "--wait", &shared]).await;
+        let name_for_eve = eve.json(&["pin", "ls", &shared]).await["name"].clone();
         let removed = add(&eve, folder.path(), "removed", REMOVED).await;
         eve.run(&["pin", "rm", "--wait", &removed]).await;
 
@@ -57,14 +60,14 @@ impl Customers {
             bob.run(&["publish", "blog", site.to_str().unwrap()]).await;
         }
         let history = bob.json(&["name", "history", "blog"]).await;
-        Customers { folder, shared, removed, history }
+        Customers { folder, shared, name_for_eve, removed, history }
     }
 
     /// Checks the cluster or a restored backup of it, and changes nothing.
     pub async fn assert_is_whole(&self, cluster: &TestCluster, administrator: &Operator) {
-        for user in ["bob", "eve"] {
+        for (user, name) in [("bob", "shared"), ("eve", self.name_for_eve.as_str().unwrap())] {
             let user = administrator.named(user);
-            assert_eq!(user.json(&["pin", "ls", &self.shared]).await["name"], "shared");
+            assert_eq!(user.json(&["pin", "ls", &self.shared]).await["name"], name);
             assert_eq!(user.run(&["cat", &self.shared]).await, SHARED);
         }
         let history = administrator.json(&["name", "history", "blog"]).await;
@@ -85,7 +88,7 @@ impl Customers {
         assert!(refusal.contains("quota"), "{refusal}");
 
         bob.run(&["pin", "rm", "--no-status", &self.shared]).await;
-        assert_eq!(eve.json(&["pin", "ls", &self.shared]).await["name"], "shared");
+        assert_eq!(eve.json(&["pin", "ls", &self.shared]).await["name"], self.name_for_eve);
         eve.run(&["pin", "restore", "--wait", &self.removed]).await;
         assert_eq!(eve.json(&["pin", "ls", &self.removed]).await["name"], "removed");
         assert_eq!(eve.run(&["cat", &self.removed]).await, REMOVED);
