@@ -1,5 +1,6 @@
 //! Tests `ctl up`: its output and its error messages, and that a restarted cluster has the same pins.
 
+use std::net::TcpListener;
 use std::process::Stdio;
 
 use ctl::local::ports::Ports;
@@ -14,17 +15,33 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
-/// Returns a port offset at which the default ports of two peers are free. These ports are higher than all ports that
-/// other tests use.
-fn free_offset() -> u16 {
-    let first = 30_000 - 8_888;
-    let last = 32_700 - 9_109;
-    // Start the search at a different offset in each process, because this test may run several times in parallel.
-    let start = (std::process::id() % 70) as u16 * 20;
-    (0..70)
-        .map(|step| first + (start + step * 20) % (last - first))
-        .find(|offset| (0..2).all(|index| Ports::of(index, *offset).is_ok_and(|ports| ports.check_free(index).is_ok())))
-        .expect("free ports")
+/// A port offset at which the ports of two peers belong to one test, also while its cluster is stopped.
+struct ReservedOffset {
+    offset: u16,
+    _lock: TcpListener,
+}
+
+/// The ports are above those of outgoing connections and of [`Ports::free`], and apart from those of the samples of
+/// earlier releases. An offline cluster does not use the ports of Kubo, which are lower.
+fn reserve_offset() -> ReservedOffset {
+    const FIRST_OFFSET: u16 = 55_000;
+    const FIRST_LOCK_PORT: u16 = 63_000;
+    // With more offsets, the metrics ports of one cluster would reach the API ports of another.
+    const OFFSETS: u16 = 10;
+    let reserve = |number: u16| {
+        let lock = TcpListener::bind(("127.0.0.1", FIRST_LOCK_PORT + number)).ok()?;
+        let offset = FIRST_OFFSET + number * 20;
+        let is_free = (0..2).all(|index| Ports::of(index, offset).unwrap().check_free(index).is_ok());
+        is_free.then_some(ReservedOffset { offset, _lock: lock })
+    };
+    (0..OFFSETS).find_map(reserve).expect("free ports")
+}
+
+#[test]
+fn two_tests_never_get_the_same_ports() {
+    let first = reserve_offset();
+    let second = reserve_offset();
+    assert!(first.offset.abs_diff(second.offset) >= 20);
 }
 
 fn up(folder: &std::path::Path, offset: u16) -> Command {
@@ -47,12 +64,16 @@ async fn read_startup_output(child: &mut Child) -> Vec<String> {
                 return;
             }
         }
-        let mut errors = String::new();
-        child.stderr.take().unwrap().read_to_string(&mut errors).await.unwrap();
-        panic!("ctl up ended early: {seen:?}\n{errors}");
+        panic!("ctl up ended early: {seen:?}\n{}", errors_of(child).await);
     };
     tokio::time::timeout(TIMEOUT, reading).await.expect("ctl up prints all lines");
     seen
+}
+
+async fn errors_of(ended: &mut Child) -> String {
+    let mut errors = String::new();
+    ended.stderr.take().unwrap().read_to_string(&mut errors).await.unwrap();
+    errors
 }
 
 fn interrupt(child: &Child) {
@@ -64,7 +85,8 @@ fn interrupt(child: &Child) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_local_cluster_keeps_its_pins() {
     let folder = tempfile::tempdir().unwrap();
-    let offset = free_offset();
+    let reserved = reserve_offset();
+    let offset = reserved.offset;
     let rest = Rest::new(&format!("127.0.0.1:{}", 9094 + offset));
 
     let mut child = ProcessTree::spawn(&mut up(folder.path(), offset));
@@ -100,7 +122,8 @@ async fn a_restarted_local_cluster_keeps_its_pins() {
     let mut child = ProcessTree::spawn(&mut up(folder.path(), offset));
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let first = tokio::time::timeout(TIMEOUT, lines.next_line()).await.expect("ctl up starts").unwrap();
-    assert!(first.as_deref().is_some_and(|line| line.starts_with("2 peers ready")), "{first:?}");
+    let Some(first) = first else { panic!("ctl up ended early: {}", errors_of(&mut child).await) };
+    assert!(first.starts_with("2 peers ready"), "{first}");
     drop((lines, child.stderr.take()));
     eventually("the pin of the first run", || async {
         let status = rest.status(&cid).await;
@@ -114,10 +137,11 @@ async fn a_restarted_local_cluster_keeps_its_pins() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offline_cluster_with_kubo_knows_no_public_router() {
-    let (folder, offset) = (tempfile::tempdir().unwrap(), free_offset());
+    let folder = tempfile::tempdir().unwrap();
+    let reserved = reserve_offset();
     // Nothing listens there.
     let node = format!("/ip4/127.0.0.1/tcp/{}", Ports::free().unwrap().kubo_rpc);
-    let _running = ProcessTree::spawn(up(folder.path(), offset).arg(format!("--ipfs=kubo={node},{node}")));
+    let _running = ProcessTree::spawn(up(folder.path(), reserved.offset).arg(format!("--ipfs=kubo={node},{node}")));
     let arguments = Args { folder: Some(folder.path().join("peer1")), ..Args::default() };
     let file = eventually("the configuration", || async { File::load(&arguments).ok() }).await;
     assert_eq!(file.strings("ipfs.routers").unwrap(), [""; 0]);
@@ -126,7 +150,8 @@ async fn an_offline_cluster_with_kubo_knows_no_public_router() {
 #[tokio::test(flavor = "multi_thread")]
 async fn under_nohup_the_cluster_survives_its_terminal() {
     let folder = tempfile::tempdir().unwrap();
-    let plain = up(folder.path(), free_offset());
+    let reserved = reserve_offset();
+    let plain = up(folder.path(), reserved.offset);
     let mut command = Command::new("nohup");
     command.arg(plain.as_std().get_program()).args(plain.as_std().get_args());
     let mut running = ProcessTree::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
