@@ -76,6 +76,7 @@ impl Settings {
 
     /// If a request has failed because the peer requires TLS, returns an error that says so. Returns all other errors
     /// unchanged.
+    #[doc(hidden)]
     pub async fn explain(&self, failure: Failure) -> Failure {
         if self.trust.is_some() || !matches!(failure, Failure::Broken(_)) {
             return failure;

@@ -8,6 +8,9 @@
 //!
 //! The folder `examples/rust` of the repository has a whole program. Error messages name the options and commands of
 //! `ctl`, which is built on this crate.
+//!
+//! Everything in this documentation is stable, by the rules of docs/reference/stability.md: structs may get new fields,
+//! and enums new variants. Items with `#[doc(hidden)]` exist for `ctl`, and may change in any release.
 
 mod connection;
 mod credentials;
@@ -17,6 +20,7 @@ mod progress;
 pub mod tls;
 mod transport;
 pub mod upload;
+#[doc(hidden)]
 pub mod wait;
 
 pub use connection::{Authorized, Client, Settings};

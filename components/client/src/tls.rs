@@ -36,6 +36,7 @@ pub enum Trust {
 
 /// Why a server cannot be used over TLS.
 #[derive(Debug, thiserror::Error)]
+#[doc(hidden)]
 pub enum Error {
     #[error("this address does not use TLS; omit --https")]
     PlainHttp,
@@ -48,6 +49,7 @@ pub enum Error {
 
 /// Connects to servers whose certificates are trusted.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct Connector(TlsConnector);
 
 impl Connector {
@@ -115,6 +117,7 @@ impl From<ClientConfig> for Connector {
 }
 
 /// Whether a server, given as `host:port`, uses TLS.
+#[doc(hidden)]
 pub async fn is_used_by(authority: &str) -> bool {
     let (Ok(server), Ok(connector)) =
         (format!("https://{authority}").parse::<Uri>(), Connector::new(Trust::Everything))

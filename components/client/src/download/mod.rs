@@ -1,7 +1,7 @@
 //! Reads content, and saves it as files. Every block is verified, so the peer need not be trusted.
 //!
-//! [`Client::download`](crate::Client::download) is enough for most programs. [`ClusterBlocks`] reads single blocks, and
-//! [`Download`] saves files from any source of blocks.
+//! [`Client::download`](crate::Client::download) is enough for most programs. `ClusterBlocks` reads single blocks, and
+//! `Download` saves files from any source of blocks.
 
 mod attributes;
 mod blocks;
@@ -11,8 +11,14 @@ mod path;
 mod save;
 mod verify;
 
-pub use blocks::{ClusterBlocks, explain, resolve};
-pub use destination::{Download, expected_bytes, file_name};
 pub use path::ContentPath;
-pub use save::{Conflict, Links, Saved, Unreadable};
-pub use verify::{is_leaf_with, verified_bytes};
+pub use save::Saved;
+
+// For `ctl`.
+#[doc(hidden)]
+pub use self::{
+    blocks::{ClusterBlocks, explain, resolve},
+    destination::{Download, expected_bytes, file_name},
+    save::{Conflict, Links, Unreadable},
+    verify::{is_leaf_with, verified_bytes},
+};

@@ -110,6 +110,7 @@ struct Symlink {
 }
 
 impl Saved {
+    #[doc(hidden)]
     pub fn file(bytes: u64) -> Saved {
         Saved { files: 1, bytes, ..Saved::default() }
     }

@@ -39,6 +39,7 @@ pub struct Added {
     pub root: Cid,
     /// The pin, and the peers that have not stored the blocks.
     pub done: api::Done,
+    #[doc(hidden)]
     pub summary: Summary,
 }
 

@@ -20,13 +20,17 @@ const URL_DEADLINE: Duration = Duration::from_secs(60);
 /// Something to upload, with the name that it gets in a wrapping folder.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
+    #[doc(hidden)]
     Stdin { name: String },
+    #[doc(hidden)]
     Path { path: PathBuf, name: PathBuf },
+    #[doc(hidden)]
     Url { url: reqwest::Url, name: String },
 }
 
 impl Input {
     /// Empty for standard input without a name.
+    #[doc(hidden)]
     pub fn name(&self) -> &[u8] {
         match self {
             Input::Stdin { name } | Input::Url { name, .. } => name.as_bytes(),
@@ -42,6 +46,7 @@ impl Input {
         }
     }
 
+    #[doc(hidden)]
     pub fn is_on_disk(&self) -> bool {
         matches!(self, Input::Path { path, .. } if path.is_file() || path.is_dir())
     }

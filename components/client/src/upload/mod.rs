@@ -1,7 +1,7 @@
-//! Uploads. [`Upload`] pins files and folders, and [`Publication`] makes them the next version of a name.
+//! Uploads. [`Upload`] pins files and folders, and `Publication` makes them the next version of a name.
 //!
 //! Both build the blocks on this machine (`build`), offer their CIDs in batches, and send what the peers lack (`attempt`).
-//! `sending` repeats the call after an outage, with the same key. [`Sending`] also takes blocks that exist already.
+//! `sending` repeats the call after an outage, with the same key. `Sending` also takes blocks that exist already.
 
 mod adding;
 mod as_files;
@@ -23,14 +23,20 @@ mod unchanged;
 mod version;
 
 pub use adding::{Added, Upload};
-pub use as_files::send_and_receive;
-pub use attempt::Uploaded;
-pub use content::Reading;
-pub use folders::{Found, LeftOut, Selection, WELL_KNOWN, Walk, failed};
+pub use folders::Selection;
 pub use inputs::Input;
-pub use recipe::Recipe;
-pub use sending::{Sending, Sizes, Source, Summary};
-pub use steps::Steps;
-pub use tally::Tally;
-pub use unchanged::Stamper;
-pub use version::{LocalVersion, Publication};
+
+// For `ctl`.
+#[doc(hidden)]
+pub use self::{
+    as_files::send_and_receive,
+    attempt::Uploaded,
+    content::Reading,
+    folders::{Found, LeftOut, WELL_KNOWN, Walk, failed},
+    recipe::Recipe,
+    sending::{Sending, Sizes, Source, Summary},
+    steps::Steps,
+    tally::Tally,
+    unchanged::Stamper,
+    version::{LocalVersion, Publication},
+};
