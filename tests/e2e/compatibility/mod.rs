@@ -1,6 +1,7 @@
 //! Checks the two promises of docs/reference/stability.md against what earlier releases have left in
 //! `tests/testdata/releases/`: their data opens whole, and their interfaces are still there.
 
+mod client;
 mod interfaces;
 pub mod release;
 mod samples;

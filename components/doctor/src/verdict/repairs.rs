@@ -7,7 +7,6 @@ use pinfold_proto::consensus::ReplicationReply;
 use pinfold_proto::types::RepinStatusReply;
 use pinfold_proto::types::repin_status_reply::Phase;
 
-use super::alerts;
 use super::content::pins_have;
 use crate::finding::{Finding, Severity};
 
@@ -96,7 +95,7 @@ pub fn halted(repairs: &RepinStatusReply) -> Option<Finding> {
         Phase::Paused => Finding::new(Severity::Risk, "paused", "Repairs are paused.", why, "Run `ctl repin resume`."),
         Phase::Stopped => Finding::new(
             Severity::Failure,
-            alerts::KIND,
+            "alert",
             format!("Repairs have stopped: {}.", repairs.reason),
             why,
             "Start the failed peers. If they are gone for good, run `ctl repin resume`.",

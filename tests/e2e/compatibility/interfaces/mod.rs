@@ -1,10 +1,11 @@
 //! Compares the public interfaces with those of each release.
 //!
-//! A description is a set of facts, one per line, that the running programs report about themselves. A later release
-//! may add facts, but must keep all earlier ones.
+//! A description is a set of facts, one per line, that the running programs report about themselves, or that their
+//! source code shows. A later release may add facts, but must keep all earlier facts.
 
 mod commands;
 mod grpc;
+mod monitoring;
 mod output;
 mod rest;
 mod settings;
@@ -14,11 +15,16 @@ use std::fs;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::sources::root;
 use serde_json::json;
 
 use super::release::{Release, stored, versions_with};
 
 pub const DESCRIPTION: &str = "interfaces.txt";
+const DEFAULTS: &str = "defaults.txt";
+const MONITORING: &str = "monitoring.txt";
+/// Environment variable with the source code of the programs to record. The default is this source tree.
+const RECORDED_SOURCE: &str = "PINFOLD_RELEASE_SOURCE";
 /// Separates a command or a route from something that its callers must provide. It is compatible to drop such a fact,
 /// but not to add one to an existing command or route.
 const REQUIRES: &str = " requires ";
@@ -47,15 +53,31 @@ fn breaks(released: &Facts, current: &Facts) -> Vec<String> {
     gone.map(|fact| format!("gone or changed: {fact}")).chain(stricter.map(|fact| format!("new: {fact}"))).collect()
 }
 
+fn assert_kept(file: &str, current: &Facts) {
+    for version in versions_with(file) {
+        let text = fs::read_to_string(stored(&version).join(file)).unwrap();
+        let found = breaks(&text.lines().map(str::to_owned).collect(), current);
+        assert!(found.is_empty(), "programs that were written for {version} may break:\n{}", found.join("\n"));
+    }
+}
+
 // guarantees: E11
 #[tokio::test(flavor = "multi_thread")]
 async fn the_interfaces_of_every_release_are_unchanged() {
-    let current = describe(&Release::current()).await;
-    for version in versions_with(DESCRIPTION) {
-        let text = fs::read_to_string(stored(&version).join(DESCRIPTION)).unwrap();
-        let found = breaks(&text.lines().map(str::to_owned).collect(), &current);
-        assert!(found.is_empty(), "programs that were written for {version} may break:\n{}", found.join("\n"));
-    }
+    assert_kept(DESCRIPTION, &describe(&Release::current()).await);
+}
+
+/// To give new peers another value, let `ctl init` and `ctl up` write it to their `service.json`.
+// guarantees: E11
+#[tokio::test]
+async fn no_default_changes_for_the_peers_of_any_release() {
+    assert_kept(DEFAULTS, &settings::describe_defaults(&Release::current()).await);
+}
+
+// guarantees: E11
+#[test]
+fn the_metrics_and_the_codes_of_findings_of_every_release_are_unchanged() {
+    assert_kept(MONITORING, &monitoring::describe(&root()));
 }
 
 #[test]
@@ -74,7 +96,12 @@ fn only_removals_changes_and_new_requirements_break_programs() {
 #[ignore = "writes to tests/testdata/releases"]
 async fn record_interfaces() {
     let release = Release::to_record();
-    let path = release.new_file(DESCRIPTION).await;
-    let lines: Vec<String> = describe(&release).await.into_iter().collect();
-    fs::write(path, lines.join("\n") + "\n").unwrap();
+    let source = std::env::var_os(RECORDED_SOURCE).map_or_else(root, Into::into);
+    record(&release, MONITORING, monitoring::describe(&source)).await;
+    record(&release, DEFAULTS, settings::describe_defaults(&release).await).await;
+    record(&release, DESCRIPTION, describe(&release).await).await;
+}
+
+async fn record(release: &Release, file: &str, facts: Facts) {
+    fs::write(release.new_file(file).await, Vec::from_iter(facts).join("\n") + "\n").unwrap();
 }

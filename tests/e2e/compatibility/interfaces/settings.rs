@@ -1,9 +1,9 @@
-//! Describes the keys of `service.json` by the explanations of `ctl config show`. Defaults are left out, because they
-//! may change.
+//! Describes the keys of `service.json` by the explanations of `ctl config show`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use pinfold_common::config::FILE_NAME;
 use pinfold_common::config::keys::{Key, Use};
 
 use super::Facts;
@@ -33,6 +33,16 @@ pub async fn describe(release: &Release, peer: &Path) -> Facts {
         }
     }
     facts
+}
+
+/// The value of each key for a peer whose `service.json` does not name it.
+pub async fn describe_defaults(release: &Release) -> Facts {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join(FILE_NAME), "{}").unwrap();
+    let show = ["--config", folder.path().to_str().unwrap(), "--enc", "json", "config", "show"];
+    let listed = documents(&release.prints("ctl", &show).await).remove(0);
+    let settings = listed.as_array().unwrap().iter();
+    settings.map(|setting| format!("{} = {}", setting["key"].as_str().unwrap(), setting["value"])).collect()
 }
 
 /// Returns the type of each key that has an effect. An old name has the type of the key that it stands for.
