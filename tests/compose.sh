@@ -24,7 +24,7 @@ done
 
 work=$(mktemp -d)
 project=pinfoldtest$$
-# These ports are above those of the other tests, and below those that Linux chooses for outgoing connections.
+# These ports are above those of the test clusters, and below those that Linux chooses for outgoing connections.
 port=$((31200 + RANDOM % 1500))
 gateway=$((port + 1))
 # The C compiler and make are needed only by the build image, which is based on this one.
@@ -109,6 +109,10 @@ else
     skip "a glibc as old as that of the image; use COMPILE=1"
   fi
 fi
+
+# The peers of this test must not contact the public IPFS network.
+printf 'FROM pinfold\nENV CLUSTER_EMBEDDED_NETWORK=off CLUSTER_IPFS_ROUTERS="" CLUSTER_EMBEDDED_BOOTSTRAP=""\n' \
+  | docker build -q -t pinfold - >/dev/null
 
 echo "compose: starting the cluster"
 compose up -d >"$work/up.log" 2>&1 || { tail -n 40 "$work/up.log"; exit 1; }

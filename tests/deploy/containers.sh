@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Follows docs/guides/containers.md: runs a peer with Kubo on each of two machines, with deploy/compose.peer.yml. Each
-# machine has its own Docker and its own network.
+# Follows docs/guides/containers.md: runs a peer on each of two machines, first with Kubo (deploy/compose.peer.yml), and
+# then with an embedded node (deploy/compose.embedded.yml). Each machine has its own Docker and its own network.
 # guarantees: B2, B3
 source "$(dirname "$0")/lib.sh"
 command -v dockerd >/dev/null || skip "a Docker engine"
@@ -54,6 +54,9 @@ if [ ! -e "$IPFS_PATH/config" ]; then
   ipfs init ${IPFS_PROFILE:+"--profile=$IPFS_PROFILE"}
   ipfs config Addresses.API /ip4/0.0.0.0/tcp/5001
   ipfs config Addresses.Gateway /ip4/0.0.0.0/tcp/8080
+  ipfs config profile apply autoconf-off
+  ipfs config --json Bootstrap '[]'
+  ipfs config Routing.Type none
 fi
 for script in /container-init.d/*.sh; do [ ! -e "$script" ] || "$script"; done
 exec ipfs daemon
@@ -89,23 +92,42 @@ for machine in first second; do
   eventually is_up
   on "$machine" docker info >/dev/null 2>&1 || { tail -n 3 "$folder.log"; skip "a Docker engine"; }
   on "$machine" docker load --quiet --input "$work/pinfold.tar" >/dev/null
+  printf 'FROM pinfold\nENV CLUSTER_IPFS_ROUTERS="" CLUSTER_EMBEDDED_BOOTSTRAP=""\n' \
+    | on "$machine" docker build --quiet --tag pinfold - >/dev/null
   on "$machine" docker build --quiet --tag kubo "$work/kubo" >/dev/null
 done
 rm "$work/pinfold.tar"
 export KUBO_IMAGE=kubo
 
-say "running one peer on each of two machines"
-compose() { on "$1" docker-compose --env-file "$work/$1.env" -f deploy/compose.peer.yml "${@:2}"; }
+compose() { on "$1" docker-compose --env-file "$work/$1.env" -f "$compose_file" "${@:2}"; }
 inside() { compose "$1" exec -T pinfold "${@:2}"; }
-printf 'PEERNAME=first\nANNOUNCE=/ip4/10.0.0.1/tcp/9096\n' > "$work/first.env"
-compose first up -d --no-build
-eventually inside first ctl health ready
-printf 'PEERNAME=second\nANNOUNCE=/ip4/10.0.0.2/tcp/9096\n' > "$work/second.env"
-echo "INVITATION=$(inside first ctl peers invite | grep -o 'pinfold-invite-.*')" >> "$work/second.env"
-compose second up -d --no-build
-eventually inside second ctl health ready
 is_complete() { [ "$(inside second ctl peers ls | grep -c 'Sees 1 other peers')" = 2 ]; }
-eventually is_complete || fail "the two peers do not form a cluster"
+
+start_cluster() {
+  say "running $compose_file on each of two machines"
+  printf 'PEERNAME=first\nANNOUNCE=/ip4/10.0.0.1/tcp/9096\n' > "$work/first.env"
+  compose first up -d --no-build
+  eventually inside first ctl health ready
+  printf 'PEERNAME=second\nANNOUNCE=/ip4/10.0.0.2/tcp/9096\n' > "$work/second.env"
+  echo "INVITATION=$(inside first ctl peers invite | grep -o 'pinfold-invite-.*')" >> "$work/second.env"
+  compose second up -d --no-build
+  eventually inside second ctl health ready
+  eventually is_complete || fail "the two peers do not form a cluster"
+}
+
+recreate_container() {
+  local id
+  say "starting a container again with the same volume"
+  id=$(inside second ctl id | head -n 1)
+  sed -i /INVITATION/d "$work/second.env"
+  compose second down
+  compose second up -d --no-build
+  eventually inside second ctl health ready
+  [ "$(inside second ctl id | head -n 1)" = "$id" ] || fail "the peer has a new identity"
+}
+
+compose_file=deploy/compose.peer.yml
+start_cluster
 
 say "pinning a file that only the first Kubo daemon has"
 head -c 1000000 /dev/urandom > "$work/file"
@@ -116,12 +138,18 @@ inside first ctl pin add --wait --wait-timeout 120s "$cid"
 cmp "$work/file" <(on second curl --silent --fail "http://127.0.0.1:8080/ipfs/$cid") \
   || fail "the Kubo gateway of the second machine does not serve the file"
 
-say "starting a container again with the same volume"
-id=$(inside second ctl id | head -n 1)
-sed -i /INVITATION/d "$work/second.env"
-compose second down
-compose second up -d --no-build
-eventually inside second ctl health ready
-[ "$(inside second ctl id | head -n 1)" = "$id" ] || fail "the peer has a new identity"
+recreate_container
 compose first down -v
+compose second down -v
+
+compose_file=deploy/compose.embedded.yml
+export NETWORK=off
+start_cluster
+
+say "uploading a file, and reading it without the machine that took the upload"
+cid=$(on first "$work/programs/ctl" --host 127.0.0.1 add -Q --wait --wait-timeout 120s "$work/file")
+recreate_container
+compose first down -v
+cmp "$work/file" <(on second curl --silent --fail "http://127.0.0.1:8080/ipfs/$cid") \
+  || fail "the second machine does not serve the file"
 say "ok"
