@@ -1,6 +1,6 @@
 //! Everything that the embedded IPFS node has to do with the world outside. Over HTTP: delegated routers, providers,
 //! gateways and the records of IPNS names. Over libp2p: bitswap and the DHT, which [`Network`] runs.
-//! `docs/background/design.md` explains the design.
+//! The README of this crate explains the design.
 //!
 //! Over HTTP are `routers/` and `exchange/`, and over libp2p `swarm/`, `bitswap/`, `dht/` and `announce/`. `presence/`
 //! keeps a public node findable, also behind NAT. `names/` resolves and publishes over both.
