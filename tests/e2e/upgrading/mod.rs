@@ -8,6 +8,7 @@ mod mirror;
 mod operator;
 mod router;
 mod stock;
+mod tenants;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -36,6 +37,7 @@ use self::load::{Done, Load};
 use self::mirror::Mirror;
 use self::operator::{ADMINISTRATOR, Operator};
 use self::stock::Stock;
+use self::tenants::Tenants;
 use crate::examples;
 
 /// Environment variable with the path of the folder that contains the programs of the previous release.
@@ -44,6 +46,7 @@ const PREVIOUS: &str = "PINFOLD_PREVIOUS";
 const PREVIOUS_SOURCE: &str = "PINFOLD_PREVIOUS_SOURCE";
 /// The part that each peer takes in the IPFS network.
 const NETWORKS: [&str; 3] = ["public", "public", "off"];
+const ZONES: [&str; 3] = ["north", "east", "west"];
 const LINE: Line = Line::new(30, 1000.0);
 const CLIENTS: usize = 4;
 
@@ -76,7 +79,15 @@ fn initialise(folder: &Path, ctl: &Path, wan: &Wan, swarm: &Entrance) {
         ]);
         let peer = folder.join(format!("peer{index}"));
         let mut init = std::process::Command::new(ctl);
-        init.arg("--config").arg(&peer).args(["init", "--ipfs", "embedded", "--secret", &secret]);
+        init.arg("--config").arg(&peer).args([
+            "init",
+            "--ipfs",
+            "embedded",
+            "--secret",
+            &secret,
+            "--zone",
+            ZONES[index],
+        ]);
         init.args(settings.iter().flat_map(|(key, value)| ["--set".to_owned(), format!("{key}={value}")]));
         pinfold_tests::process::run(&mut init);
         hosted::place(&peer, host);
@@ -188,6 +199,13 @@ async fn assert_acknowledged(cluster: &TestCluster, done: &[Done], token: &str) 
     }
 }
 
+/// The new release knows the zones that the previous release has set up, and finds the copies spread over them.
+async fn assert_survives_each_zone(operator: &Operator) {
+    for zone in ZONES {
+        operator.run(&["health", "--without", zone]).await;
+    }
+}
+
 // guarantees: E3
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the previous release; run it with make test-upgrade"]
@@ -214,6 +232,7 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
     eventually("the first user", || async { (cluster.rest(0).get("/id").await.status == 401).then_some(()) }).await;
     let token = old.run(&["token", "create", "--role", "pin", "--name", "load", "--expires-in", "30d"]).await;
     let customers = Customers::create(&old).await;
+    let tenants = Tenants::create(&old).await;
 
     let uploads = tempfile::tempdir().unwrap();
     let mut shared = vec![customers::add(&old, uploads.path(), "public 1", "before the upgrade").await];
@@ -226,6 +245,7 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
     let stock = Stock::create(&old).await;
     let second_backup = backups::push(&old).await;
     let pinset_backup = backups::create(&old).await;
+    tenants.interrupt_upload(&old).await;
     let users = old.run(&["user", "ls"]).await;
     let list = old.json(&["name", "history", "archive"]).await["cid"].clone();
     let before = outside(&cluster, &wan, &token).await;
@@ -251,6 +271,9 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
     customers.assert_is_whole(&cluster, &old).await;
     customers.continue_work(&cluster, &old).await;
     stock.assert_is_whole(&cluster, &new).await;
+    tenants.assert_are_separate(&old).await;
+    tenants.resume_upload(&old).await;
+    assert_survives_each_zone(&new).await;
     let source = PathBuf::from(std::env::var_os(PREVIOUS_SOURCE).expect(PREVIOUS_SOURCE));
     examples::run_all(&source, &cluster, &token).await;
 
@@ -261,6 +284,7 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
         eprintln!("restoring {name}");
         let (restored, administrator) = backups::restore(&new, name).await;
         customers.assert_is_whole(&restored, &administrator).await;
+        tenants.assert_are_separate(&administrator).await;
         if *name == second_backup {
             stock.assert_reads_back(&administrator).await;
         }
