@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ipfs_blockstore::is_unreadable;
+use ipfs_blockstore::ReadablePages;
 use pinfold_common::files::{PRIVATE, sync_folder, write_atomically};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -18,8 +18,6 @@ use tokio::sync::{mpsc, oneshot};
 const FILE: &str = "journal";
 /// Maximum number of writes that wait.
 const MAX_WAITING: usize = 1024;
-/// The unit in which the kernel reports that it cannot read a file.
-const PAGE_BYTES: usize = 4096;
 const GROWTH_BYTES: usize = 64 * 1024;
 /// The file is written anew when it has this size, and twice the size that it had after the last time.
 const MIN_REWRITE_BYTES: u64 = 1024 * 1024;
@@ -98,21 +96,9 @@ fn read(folder: &Path) -> io::Result<Vec<u8>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         file => file?,
     };
-    read_pages(file.metadata()?.len() as usize, |page, offset| file.read_exact_at(page, offset))
-}
-
-/// Returns zeros for the pages that the disk cannot read, so that new lines are written after them.
-fn read_pages(size: usize, read_at: impl Fn(&mut [u8], u64) -> io::Result<()>) -> io::Result<Vec<u8>> {
-    let mut content = vec![0; size];
-    for (number, page) in content.chunks_mut(PAGE_BYTES).enumerate() {
-        match read_at(page, (number * PAGE_BYTES) as u64) {
-            Err(error) if is_unreadable(&error) => {
-                tracing::warn!(%error, "cannot read some leases; their uploads are protected only if they are pinned");
-                page.fill(0);
-            }
-            outcome => outcome?,
-        }
-    }
+    // A bad sector reads as zeros, so new lines are written after it.
+    let mut content = Vec::new();
+    ReadablePages::of(file, "the journal of leases")?.read_to_end(&mut content)?;
     Ok(content)
 }
 
@@ -216,17 +202,11 @@ mod tests {
 
     #[test]
     fn an_unreadable_page_costs_only_its_lines() {
-        const EIO: i32 = 5;
+        const PAGE_BYTES: usize = 4096;
 
-        let written = [1, 2, 3].map(|id| Line::Begin(entry(id)).encode()).concat().into_bytes();
-        let content = read_pages(written.len(), |page, offset| {
-            if offset as usize == 3 * PAGE_BYTES {
-                return Err(io::Error::from_raw_os_error(EIO));
-            }
-            page.copy_from_slice(&written[offset as usize..][..page.len()]);
-            Ok(())
-        });
-        assert_eq!(running(&content.unwrap()), [1, 3].map(entry));
+        let mut content = [1, 2, 3].map(|id| Line::Begin(entry(id)).encode()).concat().into_bytes();
+        content[3 * PAGE_BYTES..4 * PAGE_BYTES].fill(0);
+        assert_eq!(running(&content), [1, 3].map(entry));
     }
 
     #[tokio::test]

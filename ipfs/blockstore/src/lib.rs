@@ -1,4 +1,4 @@
-//! The blocks and pins of the embedded IPFS node on disk. `docs/background/design.md` explains the design.
+//! The blocks and pins of the embedded IPFS node on disk. The README of this crate explains the design.
 //!
 //! Small blocks, the links between all blocks, and the pins are in one SQLite database. Large blocks are files. A block
 //! is kept while a pin or a temporary pin leads to it. Every block is verified when it is read. This crate does not use
@@ -15,6 +15,7 @@ mod graph;
 pub mod key;
 mod lookup;
 mod pin_state;
+mod readable_pages;
 pub mod recent;
 mod running_clock;
 mod salvage;
@@ -24,5 +25,6 @@ pub mod store;
 
 pub use clock::now;
 pub use error::{Result, StoreError};
-pub use files::{MAX_SMALL_BYTES, is_unreadable};
+pub use files::MAX_SMALL_BYTES;
 pub use pin_state::PinState;
+pub use readable_pages::ReadablePages;

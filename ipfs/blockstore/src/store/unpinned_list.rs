@@ -14,12 +14,13 @@ use super::{KeptUpload, Store, Unpinned};
 use crate::files::{is_unreadable, present};
 use crate::graph::{self, Node};
 use crate::lookup::block_id;
+use crate::readable_pages::ReadablePages;
 use crate::{Result, StoreError};
 
 const FILE: &str = "unpinned.jsonl";
 const LINES_AT_ONCE: usize = 256;
 
-type Lines = io::Split<BufReader<File>>;
+type Lines = io::Split<BufReader<ReadablePages<File>>>;
 
 #[derive(Deserialize, Serialize)]
 struct Line {
@@ -78,14 +79,18 @@ impl Store {
     pub(super) async fn restore_unpinned(&self) -> Result<()> {
         let path = self.shared.options.folder.join(FILE);
         let opening = move || match File::open(path) {
-            Err(error) if is_unreadable(&error) => Ok(None),
+            Err(error) if is_unreadable(&error) => {
+                tracing::error!(%error, "cannot open {FILE}, so the uploads without a pin become garbage");
+                Ok(None)
+            }
             opened => present(opened),
         };
         let Some(file) = self.with_list(opening).await? else { return Ok(()) };
-        let mut rest = Some(BufReader::new(file).split(b'\n'));
+        let pages = self.with_list(move || ReadablePages::of(file, FILE)).await?;
+        let mut rest = Some(BufReader::new(pages).split(b'\n'));
         while let Some(lines) = rest {
             let batch;
-            (batch, rest) = self.with_list(move || Ok(next_batch(lines))).await?;
+            (batch, rest) = self.with_list(move || next_batch(lines)).await?;
             self.restore_batch(batch).await?;
         }
         Ok(())
@@ -94,8 +99,9 @@ impl Store {
     async fn restore_batch(&self, batch: Vec<Vec<u8>>) -> Result<()> {
         let mut uploads = Vec::new();
         let mut roots = Vec::new();
-        for text in batch {
-            let Ok(Line { user, is_charged, bytes, tops }) = serde_json::from_slice(&text) else {
+        // Zeros stand for a bad sector.
+        for text in batch.iter().flat_map(|line| line.split(|byte| *byte == 0)).filter(|text| !text.is_empty()) {
+            let Ok(Line { user, is_charged, bytes, tops }) = serde_json::from_slice(text) else {
                 tracing::error!("a line of {FILE} is damaged, so an upload without a pin becomes garbage");
                 continue;
             };
@@ -174,18 +180,12 @@ fn append(mut file: NamedTempFile, page: Vec<KeptUpload>) -> io::Result<NamedTem
     Ok(file)
 }
 
-/// Returns some lines, and the reader unless it has ended. A bad sector must not hold up the rebuild.
-fn next_batch(mut lines: Lines) -> (Vec<Vec<u8>>, Option<Lines>) {
+/// Returns some lines, and the reader unless it has ended.
+fn next_batch(mut lines: Lines) -> io::Result<(Vec<Vec<u8>>, Option<Lines>)> {
     let mut batch = Vec::new();
     while batch.len() < LINES_AT_ONCE {
-        match lines.next() {
-            Some(Ok(line)) => batch.push(line),
-            Some(Err(error)) => {
-                tracing::error!(%error, "cannot read all of {FILE}, so some uploads without a pin become garbage");
-                return (batch, None);
-            }
-            None => return (batch, None),
-        }
+        let Some(line) = lines.next().transpose()? else { return Ok((batch, None)) };
+        batch.push(line);
     }
-    (batch, Some(lines))
+    Ok((batch, Some(lines)))
 }
