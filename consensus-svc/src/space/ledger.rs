@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pinfold_common::model::reservation::{State, WITHOUT_A_PIN, id_of_key};
+use pinfold_common::model::reservation::{State, WITHOUT_A_PIN, id_of_key, is_for_blocks};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::reserve_call::Step;
 use pinfold_proto::consensus::{CancelCall, ReserveBlocksCall, ReserveCall, ReserveReply};
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{SetReservation, SetReservations};
 use pinfold_proto::types::{Reservation, ReservationsReply};
@@ -155,8 +156,23 @@ pub async fn expire(cluster: Arc<Cluster>, shutdown: Shutdown) {
     shutdown.race(work).await;
 }
 
+/// Blocks without a pin leave the cluster with their peer. A new peer that gets its disk reserves them again.
+async fn delete_of_removed_peers(cluster: &Cluster, term: u64) -> Result<()> {
+    let facts = cluster.state.facts();
+    let left = facts
+        .reservations
+        .values()
+        .filter(|one| is_for_blocks(one) && facts.peers.member(PeerBytes::of(&one.peer_id)).is_none());
+    let changes: Vec<_> = left.map(|one| replacing(one.id, Some(one), None)).collect();
+    if changes.is_empty() {
+        return Ok(());
+    }
+    commit(cluster, term, changes).await
+}
+
 async fn delete_expired(cluster: &Cluster, term: u64) -> Result<()> {
     super::links::forget_expired(cluster, term).await?;
+    delete_of_removed_peers(cluster, term).await?;
     let all = cluster.state.facts().reservations.clone();
     let now = Timestamp::now().seconds;
     if all.values().all(|reservation| reservation.expire_at_seconds > now) {

@@ -192,7 +192,10 @@ pub fn blocks(id: u64, description: String, call: &ReserveBlocksCall, context: &
     } else {
         // Uploads were admitted beside these blocks, or have brought them.
         let others = of_user(context.reservations, &call.user).filter(|other| is_for_blocks(other) && other.id != id);
-        call.bytes.min(quota.saturating_sub(context.pinned_bytes.saturating_add(sum(others))))
+        let beside_pins = quota.saturating_sub(context.pinned_bytes);
+        // If nothing is allowed, the peer deletes all that it keeps for the user. Only pins may cause that.
+        let least = beside_pins.min(1);
+        call.bytes.min(beside_pins.saturating_sub(sum(others)).max(least))
     };
 
     let now = context.now_seconds;

@@ -140,3 +140,17 @@ fn blocks_without_a_pin_share_a_reservation_and_give_way_to_pins() {
     assert_eq!(world.keep_blocks(3 * MB, false).unwrap(), ENDED);
     assert!(world.all.is_empty());
 }
+
+#[test]
+fn blocks_without_a_pin_do_not_displace_those_on_another_peer() {
+    let mut world = World::with_quota(20);
+    let elsewhere =
+        ReserveBlocksCall { user: "bob".to_owned(), peer_id: vec![2], bytes: 6 * MB, grows: true, upload: 0 };
+    world.decide(2, |context| blocks(2, String::new(), &elsewhere, context)).unwrap();
+    world.keep_blocks(6 * MB, true).unwrap();
+
+    world.pinned_bytes = 15 * MB;
+    assert_ne!(world.keep_blocks(6 * MB, false).unwrap().allowed_bytes, 0);
+    world.pinned_bytes = 20 * MB;
+    assert_eq!(world.keep_blocks(6 * MB, false).unwrap().allowed_bytes, 0);
+}
