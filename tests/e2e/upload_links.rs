@@ -134,3 +134,16 @@ async fn the_example_page_uploads_from_another_origin_and_shows_its_progress() {
     tab.choose_file("input", &video).await;
     tab.wait_for_text("larger than its link allows").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_does_not_rely_on_a_pin_that_an_update_will_remove() {
+    let cluster = users::start(1).await;
+    let old = cid_of(&upload(&cluster, 0, &issue(&cluster, BOB, "max-size=9").await, b"old").await);
+    let new = content::absent_cid(1);
+    let update = Request::line(&format!("POST /api/v0/pin/update?arg={old}&arg={new}")).header("Authorization", BOB);
+    let updated = update.send(&cluster.port(0, "api.ipfsproxy")).await.unwrap();
+    assert_eq!(updated.status, 200, "{}", updated.text());
+
+    let refused = upload(&cluster, 0, &issue(&cluster, BOB, "max-size=9").await, b"old").await;
+    assert!(refused.status == 409 && refused.text().contains("an update"), "{}", refused.text());
+}

@@ -221,6 +221,11 @@ fn check_keeps(existing: &Request, upload: &PinRequest) -> Result<()> {
     if is_direct(existing.needs.depth.max_depth()) || existing.needs.expiry < asked {
         return Err(Error::rejected("the content has a pin that is direct or expires earlier, and may not be changed"));
     }
+    if existing.succession().is_some() {
+        return Err(Error::rejected(
+            "the content has a pin that an update is about to remove; try again after the update",
+        ));
+    }
     Ok(())
 }
 
