@@ -10,6 +10,7 @@ use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::requests::Requests;
 use pinfold_proto::connector::UploadTerms;
 use pinfold_proto::connector::{OfferCall, OfferReply};
 use pinfold_proto::ids::CidBytes;
@@ -122,6 +123,10 @@ pub fn belongs_to(item: &Item, user: Option<&str>) -> bool {
 }
 
 fn has_recursive_request(pin: &Pin, user: &str) -> bool {
+    // The list of owners may leave out requests that were made without a login.
+    if user.is_empty() {
+        return Requests::of(pin).of_user(user).next().is_some();
+    }
     pin.owners.iter().filter(|owner| payer(owner) == user).any(|owner| {
         let own = pin.owner_options.iter().find(|request| !request.for_objects && request.user == *owner);
         PinMode::of_depth(own.map_or(pin.max_depth, |request| request.max_depth)) == PinMode::Recursive

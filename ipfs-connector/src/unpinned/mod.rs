@@ -80,17 +80,16 @@ impl<'a> Keeper<'a> {
     }
 
     async fn release_pinned_among(&self, mut uploads: Vec<KeptUpload>, user: &str) -> Result<()> {
-        let owner = Some(user).filter(|user| !user.is_empty());
         let mut elsewhere = Vec::new();
         for item in self.pins_of(&uploads).await? {
-            if item.assignment == Assignment::Remote && is_stored(&item) && offers::belongs_to(&item, owner) {
+            if item.assignment == Assignment::Remote && is_stored(&item) && offers::belongs_to(&item, Some(user)) {
                 elsewhere.push(cid_from_bytes(&item.cid)?);
             }
         }
         self.node.release_unpinned_within(&elsewhere, Some(user)).await?;
 
         let tops: Vec<Cid> = uploads.iter().flat_map(|kept| &kept.tops).copied().collect();
-        let are_pinned = offers::are_pinned_by(self.tracker, self.node, &tops, owner).await?;
+        let are_pinned = offers::are_pinned_by(self.tracker, self.node, &tops, Some(user)).await?;
         let is_pinned: HashMap<Cid, bool> = tops.into_iter().zip(are_pinned).collect();
         uploads.retain(|kept| kept.tops.iter().all(|top| is_pinned[top]));
         self.release(&uploads).await
