@@ -107,12 +107,16 @@ pub fn configure(
 
 fn set_key_name(name: &mut Name, key_name: &str, all: &Names) -> Result<()> {
     key::check_name(key_name)?;
-    let mut others = all.values().filter(|other| other.name != name.name && !other.removed && !other.orphaned);
-    if others.any(|other| other.owner == name.owner && key::name_of(other) == key_name) {
+    if is_key_name_taken(name, key_name, all) {
         return Err(key::exists(key_name));
     }
     name.key_name = if key_name == name.name { String::new() } else { key_name.to_owned() };
     Ok(())
+}
+
+fn is_key_name_taken(name: &Name, key_name: &str, all: &Names) -> bool {
+    let mut others = all.values().filter(|other| other.name != name.name && !other.removed && !other.orphaned);
+    others.any(|other| other.owner == name.owner && key::name_of(other) == key_name)
 }
 
 /// Applies the settings that have waited for a version. Leaves out domains that have become unavailable since.
@@ -244,7 +248,7 @@ fn check_against_others(name: &Name, all: &Names) -> Result<()> {
 
 /// Checks a name from a backup.
 pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
-    let name = Name {
+    let mut name = Name {
         revision: 0,
         removed: false,
         has_key: false,
@@ -254,6 +258,10 @@ pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
         records: Vec::new(),
         ..saved.clone()
     };
+    // The owner has made a new key with this name since the backup. The old key comes back under its label.
+    if is_key_name_taken(&name, &name.key_name, others) {
+        name.key_name.clear();
+    }
     if name.encoded_len() > MAX_SAVED_BYTES || name.owner.len() > MAX_USER_BYTES || name.owner.contains(':') {
         return Err(Error::invalid(format!("the name {} is too large, or has an invalid owner", name.name)));
     }

@@ -306,6 +306,18 @@ fn a_restored_share_publishes_none_of_its_old_lists() {
 }
 
 #[test]
+fn a_restored_key_does_not_take_the_name_of_a_newer_key() {
+    let key = |label: &str| Name {
+        name: label.to_owned(),
+        key_name: "Key_A".to_owned(),
+        ..World::default().publish(1, None).unwrap()
+    };
+    let mut world = World::default();
+    assert_eq!(world.change(Change::Restore(key("key-1"))).unwrap().key_name, "Key_A");
+    assert_eq!(world.change(Change::Restore(key("key-2"))).unwrap().key_name, "");
+}
+
+#[test]
 fn a_name_without_a_key_gets_its_own_from_a_backup() {
     let saved = World::default().publish(1, None).unwrap();
     let mut world = World::default();

@@ -6,7 +6,7 @@ use pinfold_common::Cid;
 use pinfold_common::model::names::pinned;
 use pinfold_proto::api::{ListNamesRequest, NameRequest, RestoreRecordsRequest};
 use pinfold_proto::ids::CidBytes;
-use pinfold_proto::types::Name;
+use pinfold_proto::types::{Name, User};
 
 use crate::client::{Client, Outcome};
 use crate::output;
@@ -59,6 +59,13 @@ impl SavedNames {
 
     pub fn are_all_there(&self) -> bool {
         self.absent.is_empty()
+    }
+
+    /// Without this, a later user with the same name as a removed owner would get the owner's names and keys.
+    pub fn orphan_names_of(&mut self, removed: &[User]) {
+        for name in &mut self.absent {
+            name.orphaned |= removed.iter().any(|user| user.name == name.owner);
+        }
     }
 
     /// If the content `is_incomplete`, the names do not unpin their earlier versions: these may be the only whole ones.

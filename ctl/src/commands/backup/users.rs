@@ -1,8 +1,8 @@
 //! Brings back the users of a backup.
 
 use pinfold_common::Code;
-use pinfold_proto::api::{ListUsersRequest, RestoreRecordsRequest};
-use pinfold_proto::types::{Accounts, User};
+use pinfold_proto::api::{ListNamesRequest, ListUsersRequest, RestoreRecordsRequest};
+use pinfold_proto::types::{Accounts, Name, User};
 
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, count};
@@ -50,6 +50,21 @@ pub async fn restore(client: &Client, saved: Accounts, wanted: Option<&[String]>
     add(client, missing).await
 }
 
+/// Returns the users of the backup that the cluster will still lack after [`restore`].
+pub async fn left_out(client: &Client, saved: &Accounts, wanted: Option<&[String]>) -> Outcome<Vec<User>> {
+    if saved.users.is_empty() {
+        return Ok(Vec::new());
+    }
+    let present = client.accounts().list_users(ListUsersRequest {}).await?.into_inner().users;
+    let are_all_restored = present.is_empty() || wanted.is_some_and(<[String]>::is_empty);
+    if are_all_restored {
+        return Ok(Vec::new());
+    }
+    let is_present = |name: &String| present.iter().any(|user| user.name == *name);
+    let is_added = |name: &String| wanted.unwrap_or_default().contains(name);
+    Ok(saved.users.iter().filter(|user| !is_present(&user.name) && !is_added(&user.name)).cloned().collect())
+}
+
 async fn add(client: &Client, users: Vec<User>) -> Outcome<usize> {
     let request = RestoreRecordsRequest { users: users.clone(), ..RestoreRecordsRequest::default() };
     client.state().restore_records(request).await?;
@@ -57,6 +72,14 @@ async fn add(client: &Client, users: Vec<User>) -> Outcome<usize> {
         return Err(Failure::local("restoring", "this peer cannot add the users of a backup; upgrade it"));
     }
     output::note(format_args!("added {} with their passwords, but without their tokens", count(users.len(), "user")));
+    for name in client.names().list(ListNamesRequest {}).await?.into_inner().names {
+        if name.orphaned && users.iter().any(|user| user.name == name.owner) {
+            let Name { name: label, owner, .. } = name;
+            output::note(format_args!(
+                "{owner} cannot publish {label} or use its key until you run `ctl name set {label} --give-back`"
+            ));
+        }
+    }
     Ok(users.len())
 }
 
