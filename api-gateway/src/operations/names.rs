@@ -107,11 +107,13 @@ impl Operations {
 
         let accounts = self.accounts.list()?.users;
         let is_restricted = |name: &str| accounts.iter().any(|known| known.name == name && known.role() != Role::Admin);
+        let has_personal = all.iter().any(|name| name.name == personal);
         let uses_plain = match plain {
-            None => !is_restricted(user.name()),
-            // The removal of its owner must not change the key of anybody else.
-            Some(name) if name.orphaned => !is_restricted(user.name()) && all.iter().all(|name| name.name != personal),
-            Some(name) => name.owner == user.name() || (!is_restricted(&name.owner) && !is_restricted(user.name())),
+            Some(name) if name.owner == user.name() && !name.orphaned => true,
+            // Neither a new role nor the removal of another user may change the key of this user.
+            Some(_) | None if has_personal || is_restricted(user.name()) => false,
+            Some(name) => name.orphaned || !is_restricted(&name.owner),
+            None => true,
         };
         Ok(if uses_plain { DEFAULT_KEY.to_owned() } else { personal })
     }
