@@ -26,7 +26,10 @@ async fn start_peers(peers: u16, more: Overrides) -> TestCluster {
 }
 
 async fn with_tenants() -> TestCluster {
-    let cluster = start(Vec::new()).await;
+    add_tenants(start(Vec::new()).await).await
+}
+
+async fn add_tenants(cluster: TestCluster) -> TestCluster {
     ctl(&cluster, 0, &["user", "add", "ann"], "ann-password").await;
     for user in ["bob", "eve"] {
         as_ann(&cluster, 0, &["user", "add", "--role=tenant", user], &format!("{user}-password")).await;
@@ -182,6 +185,80 @@ async fn an_administrator_keeps_the_default_key_when_the_owner_of_self_is_remove
     let own = ann.ok(&publish).await.json();
     as_ann(&cluster, 0, &["user", "rm", "eve"], "").await;
     assert_eq!(ann.ok(&publish).await.json(), own);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_role_does_not_change_the_default_key() {
+    let cluster = with_tenants().await;
+    let bob = Rpc(&cluster, BOB);
+    let publish = format!("name/publish?arg={}", bob.add("", 1, 100).await.unwrap());
+    let own = bob.ok(&publish).await.json();
+    as_ann(&cluster, 0, &["user", "set", "--role=admin", "bob"], "").await;
+    assert_eq!(bob.ok(&publish).await.json(), own);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_does_not_leave_the_keys_of_a_removed_user_to_a_namesake() {
+    let cluster = with_tenants().await;
+    let bob = Rpc(&cluster, BOB);
+    let id = bob.ok("key/gen?arg=blog").await.json()["Id"].as_str().unwrap().to_owned();
+    let folder = tempfile::tempdir().unwrap();
+    let target = folder.path().to_str().unwrap();
+    as_ann(&cluster, 0, &["backup", "push", "--with-keys", target], "").await;
+    bob.ok("key/rm?arg=blog").await;
+    as_ann(&cluster, 0, &["user", "rm", "bob"], "").await;
+
+    as_ann(&cluster, 0, &["backup", "restore", target], "").await;
+    as_ann(&cluster, 0, &["user", "add", "--role=tenant", "bob"], "bob-password").await;
+    assert!(!bob.ok("key/list").await.text().contains(&id));
+
+    as_ann(&cluster, 0, &["user", "rm", "bob"], "").await;
+    let (_, _, notes) =
+        cluster.run_ctl(0, &["--basic-auth=ann:ann-password", "backup", "restore", target, "--add-users"]).await;
+    assert!(notes.contains("`ctl name set blog --give-back`"), "{notes}");
+    as_ann(&cluster, 0, &["name", "set", "blog", "--give-back"], "").await;
+    assert!(bob.ok("key/list").await.text().contains(&id));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_cannot_purge_content_that_was_kept_before_the_first_user() {
+    let without_users = start(Vec::new()).await;
+    let kept = Rpc(&without_users, ANN).add("pin=false", 1, 1000).await.unwrap();
+    let cluster = add_tenants(without_users).await;
+    let bob = Rpc(&cluster, BOB);
+    let own = bob.add("pin=false", 2, 1000).await.unwrap();
+    for cid in [&kept, &own] {
+        bob.ok(&format!("pin/add?arg={cid}")).await;
+    }
+    eventually("the peer has noticed the pins", || async {
+        !as_ann(&cluster, 0, &["uploads", "ls"], "").await.contains("bob")
+    })
+    .await;
+
+    for cid in [&kept, &own] {
+        ctl(&cluster, 0, &["--basic-auth=bob:bob-password", "pin", "rm", "--purge", cid], "").await;
+    }
+    let ann = Rpc(&cluster, ANN);
+    eventually("the purge", || async { !ann.has(&own).await }).await;
+    assert!(ann.has(&kept).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_removal_of_a_peer_names_its_unpinned_content_and_ends_the_charge() {
+    let cluster = add_tenants(start_peers(2, Vec::new()).await).await;
+    Rpc(&cluster, BOB).add("pin=false", 1, MB).await.unwrap();
+    let at_second =
+        async |arguments: &[&str]| cluster.run_ctl(1, &[&["--basic-auth=ann:ann-password"], arguments].concat()).await;
+    eventually("the note", || async { at_second(&["health"]).await.1.contains("without a pin") }).await;
+    assert!(at_second(&["uploads", "ls"]).await.1.contains("bob"));
+
+    let (code, _, notes) = at_second(&["peers", "rm", "peer0"]).await;
+    assert!(code == 0 && notes.contains("content without a pin is not copied"), "{notes}");
+    eventually("the end of the charge", || async {
+        let (code, listed, _) = at_second(&["uploads", "ls"]).await;
+        code == 0 && !listed.contains("bob")
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use pinfold_common::{Code, PeerId};
-use pinfold_proto::api::RemovePeerRequest;
+use pinfold_proto::api::{RemovePeerRequest, SummaryRequest};
 use pinfold_proto::types::departure::Phase;
 
 use crate::cli::Encoding;
@@ -17,6 +17,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How long to retry while the cluster is unavailable, for example during a leader election.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// When to remove the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +36,7 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
         only_wait: false,
     };
     let label = Members::for_results(client).await.label(peer);
+    warn_of_unpinned_content(client, peer).await;
     let mut shown = None;
     let mut last_reply = Instant::now();
     let mut last_error = String::new();
@@ -66,5 +68,18 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
             }
             Phase::Unspecified | Phase::Draining | Phase::Reallocating | Phase::Drained => shown = Some(departure),
         }
+    }
+}
+
+/// Only pins move to other peers. The removal does not depend on this check, because the peer may be gone already.
+async fn warn_of_unpinned_content(client: &Client, peer: &PeerId) {
+    let asked = tokio::time::timeout(VERDICT_TIMEOUT, client.cluster().summary(SummaryRequest {})).await;
+    let Ok(Ok(summary)) = asked else { return };
+    let findings = summary.into_inner().verdict.unwrap_or_default().findings;
+    for finding in findings.iter().filter(|finding| finding.kind == "unpinned" && finding.peer_id == peer.to_bytes()) {
+        output::note(format_args!(
+            "warning: content without a pin is not copied, and stays only on the disk of this peer. {}",
+            finding.what
+        ));
     }
 }
