@@ -22,8 +22,8 @@ The settings of a peer are in `service.json` in its folder (`~/.ipfs-cluster`, o
 `ctl init` creates the file. A change takes effect when the peer restarts.
 
 - A missing key has its default. An unknown key is an error.
-- A key that appears twice in one object makes `ctl config check` fail. A peer uses the last value and warns, but refuses
-  to start if it would thus lose credentials or TLS.
+- A key that appears twice in one object makes `ctl config check` fail. A peer uses the last value and logs a
+  warning. If ignoring the earlier value would remove credentials or TLS, the peer refuses to start.
 - Environment variables override the file. In a variable, separate the items of a list by commas, and write an object as
   `name:value,name:value`.
 - [Values](input.md#values) are written like `1h30m`, `30d`, `10GB`, `/ip4/10.0.0.1/tcp/9096` or `10.0.0.1:9096`.

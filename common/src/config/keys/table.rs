@@ -94,8 +94,8 @@ pub const KEYS: &[Key] = keys! {
 
     /// Display name of the peer. If empty, the host name is used.
     "cluster.peername", Text, "\"\"", Shown;
-    /// Name of the machine on which this peer runs. Peers on one machine fail together, so they share as few copies and
-    /// votes as possible. If empty, peers that announce the same host are on one machine. Set it in containers.
+    /// Name of the machine on which this peer runs. The cluster spreads copies and votes across machines. If empty,
+    /// peers that announce the same host count as one machine. Set it if peers run in containers.
     "cluster.machine", Text, "\"\"", Hidden;
     /// Secret of 64 hexadecimal digits that all peers of the cluster share. Anyone who knows it can join the cluster.
     "cluster.secret", Text, "\"\"", Shown;
@@ -124,8 +124,8 @@ pub const KEYS: &[Key] = keys! {
     "cluster.replication_factor_min", Int, "-1", Shown;
     /// Default maximum number of copies of a pin. -1 means a copy on every peer.
     "cluster.replication_factor_max", Int, "-1", Shown;
-    /// Interval between pings to the other peers. If no ping from a peer arrives for twice this time, the peer may have
-    /// failed.
+    /// Interval between pings to the other peers. A peer is suspected to have failed if none of its pings arrives for
+    /// twice this time.
     "cluster.monitor_ping_interval", Duration, "\"15s\"", Shown;
     /// Old name of `cluster.monitor_ping_interval`.
     "cluster.monitoring_ping_interval", Duration, "\"15s\"", Alias("cluster.monitor_ping_interval");
@@ -139,7 +139,8 @@ pub const KEYS: &[Key] = keys! {
     "cluster.pin_only_on_untrusted_peers", Bool, "false", Ignored;
     /// Do not replace the copies of failed peers.
     "cluster.disable_repinning", Bool, "false", Shown;
-    /// This peer votes, but stores no content. It is chosen with `ctl join --witness`, and cannot be changed later.
+    /// Whether this peer is a witness, which votes but stores no content. `ctl join --witness` sets this key, and you
+    /// cannot change it later.
     "cluster.witness", Bool, "false", Hidden;
     /// Refuse all requests to this peer that would change the pinset.
     "cluster.follower_mode", Bool, "false", Hidden;
@@ -153,8 +154,9 @@ pub const KEYS: &[Key] = keys! {
     /// Members of the cluster that this peer joins at its first start, each ending in `/p2p/<peer ID>`. `ctl daemon
     /// --bootstrap` overrides them.
     "cluster.bootstrap", Multiaddrs, "[]", Hidden;
-    /// Addresses of the other peers' consensus services. A peer without state and invitation joins their cluster. It creates
-    /// one only when all have answered that they have none, or after `ctl init --found`.
+    /// Addresses of the other peers' `consensus-svc`. A peer that has neither state nor an invitation joins their
+    /// cluster. It creates a new cluster only if all these peers report that they have no cluster, or after `ctl init
+    /// --found`.
     "cluster.other_peers", Multiaddrs, "[]", Hidden;
     /// The identity is in `identity.json`. This key is used only if that file does not exist.
     "cluster.id", Text, "\"\"", Ignored;
@@ -168,8 +170,8 @@ pub const KEYS: &[Key] = keys! {
     "consensus.raft.init_peerset", Texts, "[]", Shown;
     /// How long a request waits for the cluster to elect a leader before it fails.
     "consensus.raft.wait_for_leader_timeout", Duration, "\"15s\"", Shown;
-    /// How long a connection to another peer may be silent before a request on it is repeated. An outage of this length
-    /// ends no transfer.
+    /// How long a connection to another peer may be silent before a request on it is retried. Transfers survive a
+    /// network outage of this length.
     "consensus.raft.network_timeout", Duration, "\"10s\"", Shown;
     /// Number of retries for a change that could not be committed.
     "consensus.raft.commit_retries", Uint, "1", Shown;
@@ -179,10 +181,11 @@ pub const KEYS: &[Key] = keys! {
     "consensus.raft.backups_rotate", Uint, "6", Shown;
     /// No namespace is needed, because each data folder contains only one pinset.
     "consensus.raft.datastore_namespace", Text, "\"/r\"", Ignored;
-    /// The leader sends two heartbeats in this time. If you set it, the election timeout is fixed too.
+    /// The leader sends two heartbeats in this time. If you set this key, the election timeout does not adapt to the
+    /// network's round-trip time.
     "consensus.raft.heartbeat_timeout", Duration, "\"200ms\"", Hidden;
-    /// A follower that hears nothing from the leader for this time, or up to twice as long, starts an election.
-    /// Unless you set it, it grows by 100 round trips, up to 5 seconds.
+    /// A follower starts an election if it hears nothing from the leader for one to two times this duration. Unless you
+    /// set this key, the peer adds 100 times the measured round-trip time, but adds at most 5 seconds.
     "consensus.raft.election_timeout", Duration, "\"300ms\"", Hidden;
     /// Changes are always sent to the other peers immediately.
     "consensus.raft.commit_timeout", Duration, "\"50ms\"", Ignored;
@@ -210,13 +213,16 @@ pub const KEYS: &[Key] = keys! {
     /// Folder or `s3://<bucket>/<prefix>` to which this peer backs up the pinset with its content. Set it on one peer.
     /// The credentials for S3 come from the environment.
     "backup.target", Text, "\"\"", Hidden;
-    /// Time between two backups to `backup.target`. An alert fires when the last good one is twice as old.
+    /// Interval between backups to `backup.target`. An alert fires when the last successful backup is older than twice
+    /// this interval.
     "backup.target_interval", Duration, "\"24h0m0s\"", Hidden;
     /// Number of backups to keep in `backup.target`.
     "backup.target_keep", Uint, "7", Hidden;
-    /// Number of weeks of which the newest backup in `backup.target` is kept too.
+    /// Number of weekly backups to keep in `backup.target`, in addition to `target_keep`. A weekly backup is the newest
+    /// backup of its week.
     "backup.target_keep_weekly", Uint, "0", Hidden;
-    /// Number of months of which the newest backup in `backup.target` is kept too.
+    /// Number of monthly backups to keep in `backup.target`, in addition to `target_keep`. A monthly backup is the
+    /// newest backup of its month.
     "backup.target_keep_monthly", Uint, "0", Hidden;
 
     /// Listen address. Other peers connect to it over mutual TLS.
@@ -259,11 +265,11 @@ pub const KEYS: &[Key] = keys! {
     "api.allow_insecure_listen", Bool, "false", Hidden;
     /// Host names under which browsers may use an API without credentials, besides `localhost` and IP addresses.
     "api.allowed_hosts", Texts, "[]", Hidden;
-    /// Addresses or networks of the [reverse proxies](../guides/proxies.md) whose headers `X-Forwarded-…` count, on all
-    /// public ports. Examples: `127.0.0.1`, `10.42.0.0/16`.
+    /// Addresses or networks of the [reverse proxies](../guides/proxies.md) whose `X-Forwarded-…` headers the peer
+    /// trusts, on all public ports. Examples: `127.0.0.1`, `10.42.0.0/16`.
     "api.trusted_proxies", Texts, "[]", Hidden;
-    /// While there are no users, refuse changes that a proxy forwards from other machines, unless
-    /// `api.allow_insecure_listen` is set. New peers have `true`.
+    /// While the cluster has no users, refuse changes that a reverse proxy forwards from other machines, unless
+    /// `api.allow_insecure_listen` is set. The configuration of a new peer sets this key to `true`.
     "api.refuse_forwarded_changes", Bool, "false", Hidden;
 
     /// Listen addresses.
@@ -368,10 +374,11 @@ pub const KEYS: &[Key] = keys! {
     /// With `pinned`, calls such as `cat` read only what peers of this cluster have. With `any`, the embedded node fetches
     /// the rest from the IPFS network. `--as-kubo` chooses `any`.
     "api.ipfsproxy.content", Text, "\"pinned\"", Hidden;
-    /// `pin/add` and `pin/update` answer only when the content is there, as in Kubo. `--as-kubo` turns this on.
+    /// Make `pin/add` and `pin/update` respond only after the peers have fetched the content, as in Kubo. `--as-kubo`
+    /// turns this on.
     "api.ipfsproxy.wait_for_pins", Bool, "false", Hidden;
-    /// Embedded nodes keep what is added here without a pin until `repo/gc`, or until pins need its space. `--as-kubo` turns
-    /// this on.
+    /// Make embedded nodes keep content that is added through the proxy without a pin, until somebody calls `repo/gc`
+    /// or pins need the space. `--as-kubo` turns this on.
     "api.ipfsproxy.keep_unpinned", Bool, "false", Hidden;
     /// File with the certificate chain in PEM format, relative to the peer's folder. If the file changes, the new
     /// certificate is loaded automatically.
@@ -426,10 +433,11 @@ pub const KEYS: &[Key] = keys! {
     /// Maximum size of the cache of content that readers have fetched from the IPFS network. It gets only space that
     /// nothing else needs. 0 turns it off; `--as-kubo` chooses 10 GB.
     "ipfs.embedded.cache_bytes", Size, "0", Hidden;
-    /// Delete the content of removed pins after `retention`, or earlier when space is short. Until then, the IPFS gateway
-    /// does not serve it. `ctl init` and `ctl up` turn this on. Otherwise, only `ctl ipfs gc` frees space.
+    /// Delete the content of removed pins after `retention`, or earlier if space is short. The IPFS gateway does not
+    /// serve content of removed pins in the meantime. If `false`, run `ctl ipfs gc` to free space. `ctl init` and `ctl
+    /// up` turn this on.
     "ipfs.embedded.collect_automatically", Bool, "false", Shown;
-    /// Time for which a removal can be undone, and for which content without a pin is kept.
+    /// How long you can restore a removed pin, and how long the node keeps content that has no pin.
     "ipfs.embedded.retention", Duration, "\"168h0m0s\"", Hidden;
     /// Trustless gateways from which the node fetches content that no peer and no provider has.
     "ipfs.embedded.gateways", Texts, "[]", Shown;
@@ -441,19 +449,19 @@ pub const KEYS: &[Key] = keys! {
     "ipfs.embedded.network", Text, "\"off\"", Shown;
     /// TCP addresses on which the node accepts other IPFS nodes.
     "ipfs.embedded.listen_multiaddress", Multiaddrs, "[\"/ip4/0.0.0.0/tcp/4001\",\"/ip6/::/tcp/4001\"]", Shown;
-    /// Addresses at which other IPFS nodes reach the node, such as `/dns4/a.example/tcp/4001`. If empty, the node uses
-    /// those of its machine, and that of a NAT which forwards the same port.
+    /// Addresses at which other IPFS nodes reach the node, such as `/dns4/a.example/tcp/4001`. If empty, the node
+    /// announces the addresses of its machine, and the external address of a NAT router that forwards the same port.
     "ipfs.embedded.announce_multiaddress", Multiaddrs, "[]", Hidden;
     /// A public node also announces the HTTPS address of the IPFS gateway, so that browsers can fetch from it. `ctl init`
     /// and `ctl up` turn this on.
     "ipfs.embedded.announce_gateway", Bool, "false", Hidden;
-    /// A public node that cannot be reached asks the router to forward its port (UPnP). `ctl mirror` turns this on for a
-    /// new mirror.
+    /// If a public node is unreachable from outside, it asks the local network's router to forward its port (UPnP).
+    /// `ctl mirror` turns this on for a new mirror.
     "ipfs.embedded.use_upnp", Bool, "false", Hidden;
-    /// A public node that cannot be reached listens at two relays, and dials back whoever comes through them. `ctl init`
-    /// and `ctl up` turn this on.
+    /// If a public node is unreachable from outside, it accepts connections through two relays, and then dials each
+    /// caller directly. `ctl init` and `ctl up` turn this on.
     "ipfs.embedded.use_relays", Bool, "false", Hidden;
-    /// The first contacts in the DHT. Each address ends in `/p2p/<peer ID>`.
+    /// Nodes that this node contacts first to join the DHT. Each address ends in `/p2p/<peer ID>`.
     "ipfs.embedded.bootstrap", Multiaddrs, "[\
         \"/dnsaddr/bootstrap.libp2p.io/p2p/QmNnooDu7bfjPFoTZYxMNLWUQJyrVwtbZg5gBMjTezGAJN\",\
         \"/dnsaddr/bootstrap.libp2p.io/p2p/QmQCU2EcMqAqQPR2i9bChDtGNJchTbq5TbXJJ16u19uLTa\",\
@@ -465,22 +473,23 @@ pub const KEYS: &[Key] = keys! {
     /// of the peer or of the node is used. A private swarm uses neither the default routers nor the default bootstrap
     /// nodes.
     "ipfs.embedded.swarm_key_file", Text, "\"\"", Hidden;
-    /// What a public node announces: the `roots` of pins, also their `files` and directories, or all `blocks`.
+    /// What a public node announces: `roots` for only the root of each pin, `files` for the roots and all files and
+    /// directories, or `blocks` for every block.
     "ipfs.embedded.announce", Text, "\"files\"", Hidden;
     /// Dial the `origins` of pins even if they have private addresses, as in a home network.
     "ipfs.embedded.allow_private_origins", Bool, "true", Hidden;
     /// Maximum number of connections to other IPFS nodes; at least 64.
     "ipfs.embedded.max_connections", Uint, "512", Hidden;
-    /// Bytes per second that all strangers together may read over bitswap and, if the gateway is announced, as
-    /// blocks and CAR files from it. 0 means no limit.
+    /// Maximum bytes per second that the node sends to all nodes outside the cluster together. Applies to bitswap and,
+    /// if the IPFS gateway is announced, to blocks and CAR files from the gateway. 0 means no limit.
     "ipfs.embedded.upload_limit", Size, "0", Hidden;
-    /// The same limit while the node moves blocks for pins, uploads or repairs.
+    /// Like `upload_limit`, but applies while the node transfers blocks for pins, uploads or repairs.
     "ipfs.embedded.busy_upload_limit", Size, "10000000", Hidden;
 
     /// Listen addresses. An empty list turns the gateway off.
     "ipfs.gateway.http_listen_multiaddress", Multiaddrs, "\"/ip4/127.0.0.1/tcp/8080\"", Shown;
-    /// Run this gateway even if the IPFS node is Kubo, whose own gateway cannot serve the names of the cluster. The two
-    /// need different ports.
+    /// Run this gateway even if the IPFS node is Kubo. Kubo's own gateway cannot serve the names of the cluster. The
+    /// two gateways need different ports.
     "ipfs.gateway.with_kubo", Bool, "false", Hidden;
     /// `pinned` serves only content that peers of this cluster have. `any` also serves content that others provide on the
     /// IPFS network.
@@ -568,13 +577,14 @@ pub const KEYS: &[Key] = keys! {
     /// Maximum delay before a failed pin is tried again.
     "pin_tracker.stateless.last_retry_delay", Duration, "\"6h0m0s\"", Hidden;
 
-    /// Webhook to which problems and their ends are posted. Set it on every peer, because normally
-    /// only the leader posts. It is a secret.
+    /// Webhook that is notified when a problem begins or ends. Set it on every peer, because normally the leader posts,
+    /// and the leader can change. Keep the URL secret.
     "monitor.notify_url", Text, "\"\"", Hidden;
     /// The [service](../guides/monitoring.md#get-notified) behind the webhook: `slack`, `discord`, `teams`, `ntfy`,
     /// `telegram`, or `text` for `{"text": "…"}`. With `auto`, the URL decides.
     "monitor.notify_format", Text, "\"auto\"", Hidden;
-    /// Time for which a problem must last before it is posted to the webhook, if a restart could have caused it.
+    /// How long a problem must last before it is posted to the webhook. Applies only to problems that a restart could
+    /// have caused.
     "monitor.notify_after", Duration, "\"2m0s\"", Hidden;
     /// Interval at which all peers are checked. Problems raise alerts.
     "monitor.pubsubmon.check_interval", Duration, "\"15s\"", Shown;
@@ -597,12 +607,13 @@ pub const KEYS: &[Key] = keys! {
     "informer.tags.tags", Map, "{\"group\":\"default\"}", Shown;
     /// Time after which a published value expires. The peer publishes the value twice in this time.
     "informer.pinqueue.metric_ttl", Duration, "\"30s\"", Shown;
-    /// Peers count as equally busy if the lengths of their queues differ by less than this.
+    /// The length of a peer's queue is divided by this number and rounded down. Peers with the same result count as
+    /// equally busy.
     "informer.pinqueue.weight_bucket_size", Uint, "100000", Shown;
     /// Time after which a published value expires. The peer publishes the value twice in this time.
     "informer.numpin.metric_ttl", Duration, "\"10s\"", Hidden;
 
-    /// How long a peer must have failed before others replace its copies.
+    /// How long a peer must be down before other peers replace its copies.
     "repin.grace", Duration, "\"10m0s\"", Shown;
     /// How long an IPFS node may be down before others replace its copies. 0 means that its copies are never replaced.
     "repin.ipfs_down_after", Duration, "\"1h0m0s\"", Shown;
@@ -645,7 +656,8 @@ pub const KEYS: &[Key] = keys! {
     /// Address of the trace collector. Without this setting, the [variables of OpenTelemetry](../guides/monitoring.md#traces)
     /// apply. With `https`, the collector needs a certificate that the system trusts.
     "observations.tracing.otlp_endpoint", Text, "\"http://127.0.0.1:4317\"", Hidden;
-    /// `grpc` or `http/protobuf`. If it is empty, the protocol follows from the variables or from the address.
+    /// `grpc` or `http/protobuf`. If empty, the environment variables of OpenTelemetry or the address of the collector
+    /// determine the protocol.
     "observations.tracing.otlp_protocol", Text, "\"\"", Hidden;
     /// Jaeger supports OTLP. Use `observations.tracing.otlp_endpoint`.
     "observations.tracing.jaeger_agent_endpoint", Multiaddr, "\"/ip4/0.0.0.0/udp/6831\"", Ignored;
