@@ -145,5 +145,5 @@ async fn a_link_does_not_rely_on_a_pin_that_an_update_will_remove() {
     assert_eq!(updated.status, 200, "{}", updated.text());
 
     let refused = upload(&cluster, 0, &issue(&cluster, BOB, "max-size=9").await, b"old").await;
-    assert!(refused.status == 409 && refused.text().contains("an update"), "{}", refused.text());
+    assert!(refused.status == 409 && refused.text().contains("on other terms"), "{}", refused.text());
 }

@@ -249,14 +249,15 @@ async fn the_removal_of_a_peer_names_its_unpinned_content_and_ends_the_charge() 
     Rpc(&cluster, BOB).add("pin=false", 1, MB).await.unwrap();
     let at_second =
         async |arguments: &[&str]| cluster.run_ctl(1, &[&["--basic-auth=ann:ann-password"], arguments].concat()).await;
-    eventually("the note", || async { at_second(&["health"]).await.1.contains("without a pin") }).await;
-    assert!(at_second(&["uploads", "ls"]).await.1.contains("bob"));
+    let is_note = |line: &str| line.contains("peer0 has") && line.contains("without a pin");
+    eventually("the note", || async { at_second(&["health"]).await.1.lines().any(is_note) }).await;
+    assert!(at_second(&["uploads", "ls"]).await.1.contains("on peer0"));
 
     let (code, _, notes) = at_second(&["peers", "rm", "peer0"]).await;
     assert!(code == 0 && notes.contains("content without a pin is not copied"), "{notes}");
     eventually("the end of the charge", || async {
         let (code, listed, _) = at_second(&["uploads", "ls"]).await;
-        code == 0 && !listed.contains("bob")
+        code == 0 && !listed.contains("on peer0")
     })
     .await;
 }
