@@ -47,14 +47,16 @@ pub fn plan_join(folder: &Path, invitation: &Invitation) -> Result<()> {
             planned.members.push(member);
         }
     }
-    let replacement = invitation.replacement.clone().unwrap_or_default();
-    planned.replaces = replacement.node_id;
-    planned.force = replacement.force;
+    let loaded = File::load_valid_part(&Args { folder: Some(folder.to_owned()), ..Args::default() });
+    let has_other_secret = loaded.is_ok_and(|(file, _)| file.secret().is_ok_and(|secret| secret != invitation.secret));
 
-    if let Ok((file, _)) = File::load_valid_part(&Args { folder: Some(folder.to_owned()), ..Args::default() })
-        && !planned.returns
-        && file.secret().is_ok_and(|secret| secret != invitation.secret)
-    {
+    // The invitation may be left over from an earlier cluster, and its node ID may now belong to an unrelated peer.
+    if !planned.returns && !has_other_secret {
+        let replacement = invitation.replacement.clone().unwrap_or_default();
+        planned.replaces = replacement.node_id;
+        planned.force = replacement.force;
+    }
+    if !planned.returns && has_other_secret {
         output::note(format_args!(
             "Warning: the invitation has another cluster secret than this peer, which keeps its own. To take that of \
                  the invitation, run `{}`.",
@@ -62,4 +64,30 @@ pub fn plan_join(folder: &Path, invitation: &Invitation) -> Result<()> {
         ));
     }
     planned.save_and_keep_content(folder)
+}
+
+#[cfg(test)]
+mod tests {
+    use pinfold_common::config::write_new;
+    use pinfold_common::security::tls::ClusterSecret;
+    use pinfold_proto::types::Replacement;
+
+    use super::*;
+
+    #[test]
+    fn a_left_over_invitation_replaces_no_peer() {
+        let replacement = Some(Replacement { node_id: 5, force: true, ..Replacement::default() });
+        let invitation =
+            Invitation { secret: ClusterSecret::generate(), members: Vec::new(), settings: Vec::new(), replacement };
+        let replaced_node = |secret: &ClusterSecret, earlier: PlannedJoin| {
+            let folder = tempfile::tempdir().unwrap();
+            write_new(folder.path(), vec![("cluster.secret", json!(secret.to_hex()))]).unwrap();
+            earlier.save(folder.path()).unwrap();
+            plan_join(folder.path(), &invitation).unwrap();
+            PlannedJoin::load(folder.path()).unwrap().unwrap().replaces
+        };
+        assert_eq!(replaced_node(&invitation.secret, PlannedJoin::default()), 5);
+        assert_eq!(replaced_node(&invitation.secret, PlannedJoin { returns: true, ..PlannedJoin::default() }), 0);
+        assert_eq!(replaced_node(&ClusterSecret::generate(), PlannedJoin::default()), 0);
+    }
 }
