@@ -15,7 +15,7 @@ use pinfold_common::security::identity::Identity;
 use pinfold_common::security::invitation::{INVITATION_VARIABLE, Invitation};
 use pinfold_common::security::secret::SECRETS_FILE;
 use pinfold_common::security::tls::{ServiceKind, Tls};
-use pinfold_common::{Error, PeerId, Result};
+use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::{IdentifyCall, StatusCall, StatusReply, VetCall};
@@ -137,10 +137,19 @@ async fn ask_member(channels: &Channels, peer: &PeerId, address: &str) -> Result
         |peer: &PeerId, address: &str| MembershipClient::new(channels.to(ServiceKind::Consensus, peer, address));
     let what = "ask the cluster of the invitation";
     let id = call(what, MEMBER_DEADLINE, client(peer, address).identify(IdentifyCall {})).await?.cluster_id;
-    let mut reply = call(what, MEMBER_DEADLINE, client(peer, address).vet(VetCall {})).await?;
+    let vet =
+        async |peer: &PeerId, address: &str| match call(what, MEMBER_DEADLINE, client(peer, address).vet(VetCall {}))
+            .await
+        {
+            Err(error) if error.code == Code::Incompatible => Err(Error::new(
+                Code::Incompatible,
+                format!("the member at {address} runs a release before 0.5.0; upgrade that member first"),
+            )),
+            outcome => outcome,
+        };
+    let mut reply = vet(peer, address).await?;
     if let Some(leader) = reply.leader {
-        let mut leader = client(&peer_from_bytes(&leader.peer_id)?, &leader.address);
-        reply = call(what, MEMBER_DEADLINE, leader.vet(VetCall {})).await?;
+        reply = vet(&peer_from_bytes(&leader.peer_id)?, &leader.address).await?;
     }
     match reply.leader {
         None => Ok(Cluster { id, obstacle: reply.obstacle }),

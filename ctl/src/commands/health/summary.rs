@@ -6,7 +6,7 @@ use pinfold_common::formats::json::AlertJson;
 use pinfold_common::ids;
 use pinfold_common::model::content_backups::is_overdue;
 use pinfold_common::time::Timestamp;
-use pinfold_doctor::{Finding, is_well, survival};
+use pinfold_doctor::{Finding, is_well, survival, unknown};
 use pinfold_proto::api::{DiagnoseRequest, PeerHealth, SummaryReply, SummaryRequest};
 use pinfold_proto::types::{ContentBackups, FailedBackup, SurvivalCall, SurvivalReply};
 
@@ -34,11 +34,19 @@ pub async fn run(client: &Client, encoding: Encoding, check: bool) -> Outcome {
 
 /// A peer of 0.4.0 has no verdict, so its doctor stands in.
 async fn findings(client: &Client, summary: &SummaryReply) -> Outcome<Vec<Finding>> {
-    let findings = match &summary.verdict {
-        Some(verdict) => verdict.findings.clone(),
-        None => client.cluster().diagnose(DiagnoseRequest {}).await?.into_inner().findings,
-    };
-    Ok(findings.into_iter().map(Finding::from).collect())
+    match &summary.verdict {
+        Some(verdict) => Ok(verdict.findings.iter().cloned().map(Finding::from).collect()),
+        None => {
+            let diagnosed = client.cluster().diagnose(DiagnoseRequest {}).await?.into_inner().findings;
+            Ok(diagnosed.into_iter().map(Finding::from).chain(uncounted(summary)).collect())
+        }
+    }
+}
+
+/// The doctor of 0.4.0 does not report that it could not count the copies.
+fn uncounted(summary: &SummaryReply) -> Option<Finding> {
+    let is_partial = summary.at_least || !summary.pins_error.is_empty();
+    is_partial.then(|| unknown("pins", "Not all copies could be counted."))
 }
 
 fn text(summary: &SummaryReply) -> Outcome<String> {
@@ -225,5 +233,11 @@ mod tests {
             text(&unavailable).unwrap(),
             "Pins:             unknown: no answer\nPeers:            unknown: no answer\n"
         );
+    }
+
+    #[test]
+    fn an_old_peer_that_could_not_count_all_copies_is_not_well() {
+        assert_eq!(uncounted(&SummaryReply::default()), None);
+        assert!(!is_well(uncounted(&SummaryReply { at_least: true, ..SummaryReply::default() }).as_slice()));
     }
 }
