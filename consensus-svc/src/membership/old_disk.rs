@@ -21,23 +21,23 @@ const ASK_DEADLINE: Duration = Duration::from_secs(15);
 pub async fn only_copies(cluster: &Cluster, node_id: u64) -> Result<Vec<Vec<u8>>> {
     let facts = cluster.state.facts();
     match facts.peers.storing().find(|row| row.node_id == node_id) {
-        Some(row) => Ok(survival::only_copies(cluster, row.peer_id()).await?.unreadable_cids),
+        Some(row) => survival::newest_only_copies(cluster, row.peer_id()).await,
         None => Ok(Vec::new()),
     }
 }
 
-/// Whether this peer's IPFS node has content that only the node `replaces` holds in the cluster.
+/// Whether this peer's IPFS node has the content that only the node `replaces` holds in the cluster.
 pub async fn is_here(config: &Config, channels: &Channels, member: &KnownPeer, replaces: u64) -> Result<bool> {
     let mut membership = MembershipClient::new(channels.to(ServiceKind::Consensus, &member.peer_id, &member.host_port));
     let asking = membership.only_copies(OnlyCopiesCall { node_id: replaces });
     let cids = call("ask for the only copies of the replaced peer", ASK_DEADLINE, asking).await?.cids;
 
     let mut own = HoldingsClient::new(channels.to(ServiceKind::Connector, &channels.own(), &config.own_connector));
-    for cid in cids {
-        if call("look for the old content on this peer", ASK_DEADLINE, own.provides(ProvidesCall { cid })).await?.found
-        {
-            return Ok(true);
+    for cid in &cids {
+        let asking = own.provides(ProvidesCall { cid: cid.clone() });
+        if !call("look for the old content on this peer", ASK_DEADLINE, asking).await?.found {
+            return Ok(false);
         }
     }
-    Ok(false)
+    Ok(!cids.is_empty())
 }
