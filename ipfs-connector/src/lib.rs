@@ -326,6 +326,7 @@ async fn run_with(
         let worker = Worker::in_one_step("ipns", "record").startable();
         names::publisher::Publisher { names, records, peers: peers.clone(), consensus, worker }
     });
+    let unknown_pins = Arc::new(tokio::sync::Notify::new());
     let follower = follow::Follower {
         store: store.clone(),
         node: node.clone(),
@@ -337,6 +338,7 @@ async fn run_with(
         consensus: config.consensus,
         peer_folder: config.folder.clone(),
         caught_up,
+        unknown_pins: unknown_pins.clone(),
     };
     let rate_watch = follow::repair_rate(peers.subscribe(), repair_rate, shutdown.clone());
     let check = tracker::check::Check {
@@ -346,6 +348,7 @@ async fn run_with(
         health: health.clone(),
         interval: config.tracker.check_interval,
         caught_up: is_caught_up,
+        unknown_pins,
     };
     let network = participant.map(|participant| {
         participant.run(store.clone(), channels.clone(), config.monitor.clone(), peers.clone(), shutdown.clone())

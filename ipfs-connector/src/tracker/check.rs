@@ -13,10 +13,10 @@ use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::ids::CidBytes;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::queue::Queue;
-use super::{listing, update_rows};
+use super::{adoption, listing, update_rows};
 use crate::error::Result;
 use crate::health::Health;
 use crate::node::IpfsNode;
@@ -44,6 +44,8 @@ pub struct Check {
     pub health: Health,
     pub interval: Duration,
     pub caught_up: watch::Receiver<bool>,
+    /// Tells the follower that the node has pins which the table lacks.
+    pub unknown_pins: Arc<Notify>,
 }
 
 /// The result of one comparison.
@@ -118,15 +120,18 @@ impl Check {
             | TrackerStatus::PinError.bit()
             | TrackerStatus::UnexpectedlyUnpinned.bit();
         let mut after = CidBytes::default();
+        let mut known = 0;
         loop {
             let items = self.store.page(&after, statuses, PAGE).await?;
-            let Some(last) = items.last() else { return Ok(found) };
+            let Some(last) = items.last() else { break };
             after = last.cid.clone();
             let recent_ms = since_ms..=now_ms();
             let mut updates = Vec::new();
             let mut missing = Vec::new();
             for item in items {
-                match compare_with_list(&item, listing.covers(&item.cid, item.mode), &recent_ms, rebuilt_index) {
+                let is_listed = listing.covers(&item.cid, item.mode);
+                known += usize::from(is_listed);
+                match compare_with_list(&item, is_listed, &recent_ms, rebuilt_index) {
                     Finding::Consistent => {}
                     Finding::Missing => missing.push(item),
                     // The queue hashes the copies on an adopted disk.
@@ -147,6 +152,11 @@ impl Check {
             }
             tokio::time::sleep(PAGE_PAUSE).await;
         }
+
+        if known < found.listed && adoption::is_needed(&self.store, self.node.as_ref()).await? {
+            self.unknown_pins.notify_one();
+        }
+        Ok(found)
     }
 
     fn update(&self, item: &Item, outcome: Outcome) -> RowUpdate {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::byte_rate::ByteRate;
+use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::machine::member::{self, REJOINED_FILE};
 use pinfold_common::model::peerset::View;
 use pinfold_common::model::status::TrackerStatus;
@@ -26,7 +27,7 @@ use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::{Changes, Cursor, FollowCall, FollowReply, Page, StatusCall, change};
 use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::error::Result;
 use crate::node::IpfsNode;
@@ -65,6 +66,8 @@ pub struct Follower {
     pub peer_folder: PathBuf,
     /// Whether the tracker's table contains every committed change. If not, nothing is unpinned.
     pub caught_up: watch::Sender<bool>,
+    /// Is notified if the node has pins which the table lacks.
+    pub unknown_pins: Arc<Notify>,
 }
 
 /// A running comparison of the tracker's table with the whole pinset.
@@ -121,7 +124,12 @@ impl Follower {
         let stream = call("follow the pinset", OPEN_DEADLINE, client.follow(request)).await?;
         let mut messages = stream.ready_chunks(MESSAGES_AT_ONCE);
         let mut comparison: Option<Comparison> = None;
-        while let Some(chunk) = messages.next().await {
+        loop {
+            let next = tokio::select! {
+            next = messages.next() => next,
+            () = self.unknown_pins.notified(), if comparison.is_none() => return self.plan_adoption(),
+            };
+            let Some(chunk) = next else { break };
             let mut batch = Batch::default();
             for reply in chunk {
                 let reply: FollowReply = reply.map_err(|status| explain(status).context("follow the pinset"))?;
@@ -176,6 +184,14 @@ impl Follower {
             tokio::time::sleep(BATCH_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Makes the next session treat the node like that of a peer that has rejoined, also after a crash.
+    fn plan_adoption(&self) -> Result<()> {
+        tracing::warn!("the IPFS node has pins that this peer does not know; `ctl approve` will list them");
+        let marker = self.peer_folder.join(REJOINED_FILE);
+        let written = write_atomically(&marker, b"", PRIVATE);
+        Ok(written.map_err(|error| Error::internal(format!("write {}: {error}", marker.display())))?)
     }
 
     fn set_caught_up(&self, caught_up: bool) {

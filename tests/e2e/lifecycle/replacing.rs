@@ -81,6 +81,46 @@ async fn an_adopted_disk_keeps_the_only_copy_and_its_unknown_pins_wait_for_appro
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_older_copy_of_the_disk_does_not_pass_for_the_disk_with_the_only_copies() {
+    let cluster = start(3).await;
+    upload_to(&cluster, &[2], 1).await;
+    upload_to(&cluster, &[2], 2).await;
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+    cluster.peer(2).stop().await;
+    // The copy has only the first of the two pins.
+    assert!(stored::damage(cluster.peer(2), 2, stored::Damage::Delete));
+    let disk = Machine::new();
+    copy_folder(&cluster.peer(2).folder.join("ipfs"), &disk.folder);
+
+    let new = Machine::init(&["--join", &invitation, "--data", disk.folder.to_str().unwrap()]).await;
+    let _running = new.start();
+    wait_for_text(&new.folder, &["health", "ready"], "the only copy of 2 pins").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_pins_that_come_back_with_a_snapshot_of_the_data_disk_wait_for_approval() {
+    let cluster = start(1).await;
+    let peer = cluster.peer(0);
+    let kept = upload_to(&cluster, &[0], 1).await;
+    let removed = upload_to(&cluster, &[0], 2).await;
+    let snapshot = Machine::new();
+    peer.stop().await;
+    copy_folder(&peer.folder.join("ipfs"), &snapshot.folder);
+    peer.resume().await;
+    wait_until_ready(&peer.folder).await;
+    ctl_prints(&peer.folder, &["pin", "rm", "--wait", &removed]).await;
+
+    peer.stop().await;
+    std::fs::remove_dir_all(peer.folder.join("ipfs")).unwrap();
+    copy_folder(&snapshot.folder, &peer.folder.join("ipfs"));
+    peer.resume().await;
+    wait_for_text(&peer.folder, &["approve"], &removed).await;
+    assert!(!ctl_prints(&peer.folder, &["approve"]).await.contains(&kept));
+    wait_for_text(&peer.folder, &["approve", "--all"], "1 unpin approved").await;
+    assert_eq!(cat(&cluster, 0, &kept).await, Some(stored::file(&[1])));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_removal_says_why_it_waits_and_names_the_way_out() {
     let cluster = start(3).await;
     upload_to(&cluster, &[0, 1, 2], 1).await;
