@@ -101,7 +101,8 @@ fn backups(backups: &ContentBackups, now: Timestamp) -> Vec<Finding> {
             "content-backup",
             "The backup with content is overdue.",
             format!("{last_good} Newer content would be lost together with the site."),
-            "See `ctl workers` on the peer that has `backup.target`, or run `ctl backup push <target>`.",
+            "See `ctl workers` on the peer that has `backup.target`, or run `ctl backup push <target>`. If that peer \
+             was replaced or removed, set `backup.target` on another peer.",
         );
         return vec![finding.with_command("ctl workers")];
     }
