@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use pinfold_common::Result;
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::rpc::channel::{Channels, call};
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::connector::ProvidesCall;
@@ -36,6 +37,8 @@ pub async fn is_here(config: &Config, channels: &Channels, member: &KnownPeer, r
     for cid in &cids {
         let asking = own.provides(ProvidesCall { cid: cid.clone() });
         if !call("look for the old content on this peer", ASK_DEADLINE, asking).await?.found {
+            let missing = cid_from_bytes(cid)?;
+            tracing::info!(%missing, "the data folder lacks a pin that only the replaced peer had");
             return Ok(false);
         }
     }

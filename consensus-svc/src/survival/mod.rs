@@ -118,7 +118,11 @@ pub async fn newest_only_copies(cluster: &Cluster, peer_id: &PeerBytes) -> Resul
             }
         }
     }
-    Ok(newest.into_iter().rev().map(|(_, cid)| cid).chain(outage.unreadable_cids).collect())
+
+    // The examples also cover pins without allocations. No disk has the content of a pin that was never fetched.
+    let examples = cluster.state.get_many(CidBytes::of_list(&outage.unreadable_cids)).await.map_err(unreadable)?;
+    newest.extend(examples.into_values().filter(|pin| pin.stored).map(|pin| (pin.revision, pin.cid)));
+    Ok(newest.into_iter().rev().map(|(_, cid)| cid).collect())
 }
 
 struct Loss {

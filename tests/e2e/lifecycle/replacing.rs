@@ -1,7 +1,7 @@
 //! A new machine takes the place of a dead one.
 
 use pinfold_test_support::wait::{eventually, progress};
-use pinfold_tests::stored;
+use pinfold_tests::{content, stored};
 
 use super::{
     Machine, copy_folder, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_pinned, wait_until_ready,
@@ -45,6 +45,8 @@ async fn an_adopted_disk_keeps_the_only_copy_and_its_unknown_pins_wait_for_appro
     let only = upload_to(&cluster, &[2], 1).await;
     let removed = upload_to(&cluster, &[2], 2).await;
     let damaged = upload_to(&cluster, &[1, 2], 3).await;
+    let never_fetched = content::absent_cid(1).to_string();
+    ctl_prints(first, &["pin", "add", "--no-status", "-r", "1", "--allocations", "peer2", &never_fetched]).await;
     cluster.peer(2).stop().await;
     assert!(stored::damage(cluster.peer(2), 3, stored::Damage::FlipBit));
     cluster.leader(&[0, 1]).await;
@@ -57,7 +59,7 @@ async fn an_adopted_disk_keeps_the_only_copy_and_its_unknown_pins_wait_for_appro
     for _ in 0..2 {
         ctl_prints(&new.folder, &["init", "--if-missing", "--join", &invitation]).await;
         let running = new.start();
-        wait_for_text(&new.folder, &["health", "ready"], "the only copy of 1 pin").await;
+        wait_for_text(&new.folder, &["health", "ready"], "it has the only copy of").await;
         stop(running).await;
     }
     std::fs::remove_dir_all(&disk.folder).unwrap();
