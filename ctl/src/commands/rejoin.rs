@@ -143,7 +143,10 @@ async fn ask_member(channels: &Channels, peer: &PeerId, address: &str) -> Result
         {
             Err(error) if error.code == Code::Incompatible => Err(Error::new(
                 Code::Incompatible,
-                format!("the member at {address} runs a release before 0.5.0; upgrade that member first"),
+                format!(
+                    "the member at {address} runs a release before 0.5.0; when all voters except this peer are \
+                 ready, upgrade that member, and try again"
+                ),
             )),
             outcome => outcome,
         };
