@@ -64,12 +64,10 @@ impl Tenants {
     }
 
     pub async fn resume_upload(&self, administrator: &Operator) {
-        // An upload that begins again from zero gets no further than this.
-        self.line.stop_after(UPLOAD_BYTES * 9 / 10);
-        let root = tokio::select! {
-            () = self.line.until_stopped() => panic!("the upgrade has lost the blocks of the interrupted upload"),
-            root = self.upload(administrator) => root,
-        };
+        let before = self.line.sent_bytes();
+        let root = self.upload(administrator).await;
+        let sent = self.line.sent_bytes() - before;
+        assert!(sent < UPLOAD_BYTES * 9 / 10, "the upload has begun again, and has sent {sent} bytes");
         let copy = self.folder.path().join("copy");
         administrator.named(TENANTS[0]).run(&["get", &root, "-o", copy.to_str().unwrap()]).await;
         run(std::process::Command::new("diff").arg("-rq").arg(copy).arg(self.files()));
