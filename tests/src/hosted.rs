@@ -7,7 +7,7 @@ use ctl::local::Programs;
 use ctl::local::cluster::addresses;
 use ctl::local::peer::SERVICES;
 use ctl::local::ports::Ports;
-use pinfold_common::config::Overrides;
+use pinfold_common::config::{FILE_NAME, Overrides};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -40,6 +40,15 @@ impl HostedPrograms {
 /// Makes [`HostedPrograms`] run the peer in `folder` on this host.
 pub fn place(folder: &Path, host: &Host) {
     std::os::unix::fs::symlink(host.namespace_file(), folder.join(NAMESPACE_LINK)).expect("the folder is writable");
+}
+
+/// Moves a stopped peer to another host, and changes the listen addresses that name the old host.
+pub fn relocate(folder: &Path, old: &Host, new: &Host) -> std::io::Result<()> {
+    std::fs::remove_file(folder.join(NAMESPACE_LINK))?;
+    place(folder, new);
+    let path = folder.join(FILE_NAME);
+    let settings = std::fs::read_to_string(&path)?;
+    std::fs::write(path, settings.replace(&format!("/{}/", old.address), &format!("/{}/", new.address)))
 }
 
 /// The settings with which a peer listens on the address of its host.

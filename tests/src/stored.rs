@@ -58,8 +58,17 @@ pub fn damage_database(peer: &Peer, part: &[u8]) -> usize {
 
 /// Whether all pieces are intact on the disk of the peer.
 pub fn has_all(peer: &Peer, pieces: &[u64]) -> bool {
+    intact(peer, pieces).len() == pieces.len()
+}
+
+/// Returns those of the pieces that are undamaged on the disk of the peer.
+pub fn intact(peer: &Peer, pieces: &[u64]) -> Vec<u64> {
     let stored = pieces_of(peer);
-    pieces.iter().map(|piece| file(&[*piece])).all(|wanted| stored.iter().any(|(_, data)| *data == wanted))
+    let is_intact = |piece: &u64| {
+        let wanted = file(&[*piece]);
+        stored.iter().any(|(_, data)| *data == wanted)
+    };
+    pieces.iter().copied().filter(is_intact).collect()
 }
 
 /// The size of the files in which an embedded node keeps its large blocks.

@@ -96,7 +96,7 @@ impl Host {
         self.sent_bytes.load(Ordering::Relaxed)
     }
 
-    fn line(&self) -> Line {
+    pub fn line(&self) -> Line {
         *self.line.lock().expect("no panic with the lock")
     }
 }
