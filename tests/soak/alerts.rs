@@ -14,6 +14,8 @@ pub const STORAGE: &[&str] = &["full"];
 /// Alerts that are justified if the file system of a peer is full. Its services may stop in this case.
 pub const DISK: &[&str] = &["full", "ipfs", "metric", "consensus-svc", "ipfs-connector", "api-gateway"];
 
+/// The alert about the leader that is justified if half of the peers are away, because repairs then stop.
+pub const REPAIRS: &[&str] = &["repin"];
 /// Alerts are still justified for this time after an event, because monitors check the peers only periodically.
 const DELAY: Duration = Duration::from_secs(20);
 

@@ -16,6 +16,7 @@ use pinfold_common::security::invitation::Invitation;
 use pinfold_proto::api;
 use pinfold_tests::certificates::write_certificate;
 use pinfold_tests::cluster::{TIMEOUT, config};
+use pinfold_tests::hosted;
 use pinfold_tests::loop_disk::LoopDisk;
 use pinfold_tests::swarm::Entrance;
 use pinfold_tests::wan::Host;
@@ -32,6 +33,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(50);
 pub struct Member {
     pub name: String,
     pub kind: Kind,
+    pub zone: &'static str,
     /// `None` if the peer runs on loopback.
     pub host: Option<Arc<Host>>,
     pub peer: Peer,
@@ -40,7 +42,7 @@ pub struct Member {
     client: RefCell<Option<Client>>,
     // These fields must be dropped after the processes that use them.
     pub disk: Option<Arc<LoopDisk>>,
-    _wrappers: Wrappers,
+    wrappers: Rc<Wrappers>,
 }
 
 impl Member {
@@ -86,7 +88,7 @@ impl Member {
             Kind::SmallDisk => " (small disk)",
             Kind::Kubo => " (Kubo)",
         };
-        format!("{}{special}", self.name)
+        format!("{}{special} in the zone {}", self.name, self.zone)
     }
 }
 
@@ -125,20 +127,70 @@ impl Cluster {
 
     /// Adds a peer, and waits until it is ready. The first peer creates the cluster, and all others join with an
     /// invitation.
-    pub async fn add(&self, kind: Kind) -> Result<Rc<Member>, SoakError> {
+    pub async fn add(&self, kind: Kind, zone: &'static str) -> Result<Rc<Member>, SoakError> {
+        let invitation = if self.members().is_empty() { None } else { Some(self.invite(None).await?) };
+        self.start_new(kind, zone, invitation).await
+    }
+
+    /// Adds a peer that takes the place of a lost peer, and waits until it is ready.
+    pub async fn replace(&self, lost: &Member) -> Result<Rc<Member>, SoakError> {
+        let invitation = self.invite(Some(lost)).await?;
+        self.start_new(lost.kind, lost.zone, Some(invitation)).await
+    }
+
+    async fn start_new(
+        &self,
+        kind: Kind,
+        zone: &'static str,
+        invitation: Option<Invitation>,
+    ) -> Result<Rc<Member>, SoakError> {
         let name = format!("peer{}", self.created.replace(self.created.get() + 1));
-        let invitation = if self.members().is_empty() { None } else { Some(self.invite().await?) };
         let host = self.free_host();
-        let place = Place { host: host.as_deref(), swarm: self.swarm.as_ref() };
+        let place = Place { zone: Some(zone), host: host.as_deref(), swarm: self.swarm.as_ref() };
         let new = new_peer::create(&self.folder, &name, kind, invitation.as_ref(), place, &self.messages).await?;
         let peer = new.start(&name, &self.messages)?;
-        peer.wait_ready(RECOVERY_TIMEOUT, |_| {}).await?;
-
         let NewPeer { disk, kubo, wrappers, .. } = new;
         let client = RefCell::default();
-        let member = Rc::new(Member { name, kind, host, peer, kubo, client, disk, _wrappers: wrappers });
+        let member = Rc::new(Member { name, kind, zone, host, peer, kubo, client, disk, wrappers: Rc::new(wrappers) });
+        self.wait_ready(&member).await?;
         self.members.borrow_mut().push(member.clone());
         Ok(member)
+    }
+
+    /// Asks through the API, because a peer that listens on all addresses names its services by a loopback address.
+    pub async fn wait_ready(&self, member: &Member) -> Result<(), SoakError> {
+        let read_health =
+            |client: Client| async move { Ok(client.cluster().health(api::HealthRequest {}).await?.into_inner()) };
+        eventually(RECOVERY_TIMEOUT, || async {
+            let health = self.try_at(member, "ask whether the peer is ready", read_health).await?;
+            match health.services.iter().find(|service| !service.ready) {
+                Some(service) => Err(format!("{} of {}: {}", service.name, member.name, service.reason).into()),
+                None => Ok(()),
+            }
+        })
+        .await
+    }
+
+    /// Kills a peer with an embedded node, and starts it on another host. Nobody tells the other peers.
+    pub async fn relocate(&self, member: &Member) -> Result<(), SoakError> {
+        let old_host = member.host.as_ref().ok_or("the peers run on loopback")?;
+        let new_host = self.free_host().ok_or("no host is free")?;
+        member.kill().await;
+        hosted::relocate(&member.peer.folder, old_host, &new_host)?;
+        let moved = Member {
+            name: member.name.clone(),
+            kind: member.kind,
+            zone: member.zone,
+            host: Some(new_host),
+            peer: member.wrappers.start(&member.peer.folder, &member.name, &self.messages)?,
+            kubo: None,
+            client: RefCell::default(),
+            disk: member.disk.clone(),
+            wrappers: member.wrappers.clone(),
+        };
+        self.forget(member);
+        self.members.borrow_mut().push(Rc::new(moved));
+        Ok(())
     }
 
     fn free_host(&self) -> Option<Arc<Host>> {
@@ -147,10 +199,11 @@ impl Cluster {
         self.hosts.iter().find(|host| !taken.contains(&host.address)).cloned()
     }
 
-    async fn invite(&self) -> Result<Invitation, SoakError> {
-        let reply = self
-            .ask("invite a peer", |client| async move {
-                Ok(client.cluster().invite(api::InviteRequest::default()).await?.into_inner())
+    async fn invite(&self, replaced: Option<&Member>) -> Result<Invitation, SoakError> {
+        let request = &api::InviteRequest { replace: replaced.map(Member::id).unwrap_or_default(), force: false };
+        let reply =
+            self.ask("invite a peer", |client| async move {
+                Ok(client.cluster().invite(request.clone()).await?.into_inner())
             })
             .await?;
         let mut invitation = reply.invitation.unwrap_or_default();

@@ -4,6 +4,7 @@
 use ctl::client::{Client, Outcome};
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::api;
+use pinfold_proto::api::finding::Severity;
 use pinfold_proto::types::{RepinStatusCall, RepinStatusReply};
 
 use crate::attempts::{RECOVERY_TIMEOUT, SoakError, eventually};
@@ -20,7 +21,7 @@ const UNFINISHED: [TrackerStatus; 4] =
 /// Waits until all peers are ready and healthy, and all pins have their copies.
 pub async fn recovered(cluster: &Cluster) -> Result<(), SoakError> {
     for member in cluster.members() {
-        member.peer.wait_ready(RECOVERY_TIMEOUT, |_| {}).await?;
+        cluster.wait_ready(&member).await?;
     }
     eventually(RECOVERY_TIMEOUT, || async {
         let members = cluster.members();
@@ -101,7 +102,12 @@ fn problem_in(summary: &api::SummaryReply, peers: usize) -> Option<String> {
     if let Some(peer) = summary.peers.iter().find(is_unhealthy) {
         return Some(format!("{peer:?}"));
     }
-    summary.firing.iter().find(|alert| alert.subject != FLAPPING).map(|alert| alert.what.clone())
+    if let Some(alert) = summary.firing.iter().find(|alert| alert.subject != FLAPPING) {
+        return Some(alert.what.clone());
+    }
+    let mut findings = summary.verdict.iter().flat_map(|verdict| &verdict.findings);
+    let needs_action = |finding: &&api::Finding| finding.severity() != Severity::Advice && finding.subject != FLAPPING;
+    findings.find(needs_action).map(|finding| finding.what.clone())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //!   blocks and backups, replaces credentials, publishes the website in `site`, lets Kubo nodes and `tenants` use the
 //!   cluster, and restores backups.
 //! - `check` compares the cluster with the ledger after each event, and looks for false alerts.
+//! - `verdicts` checks each "All is well" against the processes, the lines and the disks.
 //! - `measure` records memory, open files and disk usage, and `samples` decides whether they have grown.
 
 mod access;
@@ -31,6 +32,7 @@ mod report;
 mod samples;
 mod site;
 mod tenants;
+mod verdicts;
 mod world;
 
 use std::panic::AssertUnwindSafe;
@@ -134,6 +136,7 @@ async fn run(plan: Plan, only: &[Event], report: &Report, folder: &Path) -> Resu
     tokio::select! {
         ended = pins::run(&world) => match ended? {},
         ended = files::run(&world) => match ended? {},
+        ended = verdicts::run(&world) => match ended? {},
         ended = measure::run(&world, &table) => match ended? {},
         ended = events::run(&world, only) => ended?,
     }

@@ -8,7 +8,8 @@ use pinfold_tests::wan::{self, Host, Line, Wan};
 
 /// The line of each peer while no event affects it.
 pub const USUAL_LINE: Line = Line::new(30, 100.0);
-const HOSTS: u8 = 4;
+/// A host for each peer, and a spare host to which a peer can move.
+const HOSTS: u8 = 5;
 
 pub enum Network {
     Lines(Wan),

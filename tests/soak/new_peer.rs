@@ -64,9 +64,10 @@ impl Kind {
     }
 }
 
-/// What a peer can reach.
+/// Where a peer is, and what it can reach.
 #[derive(Clone, Copy, Default)]
 pub struct Place<'a> {
+    pub zone: Option<&'a str>,
     /// `None` is loopback.
     pub host: Option<&'a Host>,
     /// `None` if the IPFS node knows only those of its cluster.
@@ -95,6 +96,10 @@ impl Wrappers {
         let hosted = place.host.map(|_| HostedPrograms::wrap(&inner));
         let programs = hosted.as_ref().map_or(inner, HostedPrograms::programs);
         Wrappers { programs, _clocks: clocks, _hosted: hosted }
+    }
+
+    pub fn start(&self, folder: &Path, name: &str, messages: &Messages) -> Result<Peer, SoakError> {
+        Ok(Peer::start(folder, &self.programs, &[], messages.of(name))?)
     }
 }
 
@@ -129,6 +134,9 @@ pub async fn create(
     if let Some(host) = place.host {
         hosted::place(&folder, host);
         keys.extend(hosted::settings(host, &ports));
+        if kind == Kind::DataDisk {
+            keys.extend(on_all_addresses(&ports));
+        }
     }
     match place.swarm {
         Some(swarm) => {
@@ -150,6 +158,9 @@ pub async fn create(
 
     let mut command = Command::new(programs().path("ctl")?);
     command.arg("--config").arg(&folder).arg("init");
+    if let Some(zone) = place.zone {
+        command.args(["--zone", zone]);
+    }
     if let Some(invitation) = invitation {
         command.args(["--join", &invitation.to_string()]);
     }
@@ -162,8 +173,18 @@ pub async fn create(
 
 impl NewPeer {
     pub fn start(&self, name: &str, messages: &Messages) -> Result<Peer, SoakError> {
-        Ok(Peer::start(&self.folder, &self.wrappers.programs, &[], messages.of(name))?)
+        self.wrappers.start(&self.folder, name, messages)
     }
+}
+
+/// With these settings, a peer must find out by itself which address to announce.
+fn on_all_addresses(ports: &Ports) -> Overrides {
+    let any = |port: u16| json!(format!("/ip4/0.0.0.0/tcp/{port}"));
+    vec![
+        ("services.consensus.listen_multiaddress", any(ports.consensus)),
+        ("services.monitor.listen_multiaddress", any(ports.monitor)),
+        ("services.connector.listen_multiaddress", any(ports.connector)),
+    ]
 }
 
 /// Returns the settings of a peer. Many timeouts are short, so that many events fit into an hour.

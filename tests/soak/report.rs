@@ -33,6 +33,9 @@ pub struct Report {
     pub files_added: Cell<u64>,
     pub files_read: Cell<u64>,
     pub alerts: Cell<usize>,
+    /// The answers "All is well" that were checked against the facts.
+    pub well_verdicts: Cell<u64>,
+    pub other_verdicts: Cell<u64>,
     /// The longest time that a client had to wait until a pin was accepted, and the event during which this happened.
     longest_wait: Cell<(Duration, &'static str)>,
     /// Total time in which the clients created no pins, because the queues of the IPFS nodes were too long.
@@ -60,6 +63,8 @@ impl Report {
             files_added: Cell::new(0),
             files_read: Cell::new(0),
             alerts: Cell::new(0),
+            well_verdicts: Cell::new(0),
+            other_verdicts: Cell::new(0),
             longest_wait: Cell::new((Duration::ZERO, START)),
             paused: Cell::new(Duration::ZERO),
             samples: RefCell::default(),
@@ -133,6 +138,11 @@ impl Report {
         let (added, read) = (number_text(self.files_added.get()), number_text(self.files_read.get()));
         println!("files:   {added} added; {read} reads returned the right bytes");
         println!("alerts:  {}{alerts_verdict}", self.alerts.get());
+        println!(
+            "health:  {} times \"All is well\", checked against the facts; {} other verdicts",
+            self.well_verdicts.get(),
+            self.other_verdicts.get()
+        );
         let (wait, event) = self.longest_wait.get();
         println!("waits:   at most {:.1} s until pins were accepted; last event: {event}", wait.as_secs_f64());
         let paused = self.paused.get().as_secs();

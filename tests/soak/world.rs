@@ -24,6 +24,12 @@ use crate::report::Report;
 use crate::site::{self, Version};
 use crate::tenants::Tenants;
 
+/// The zone of the first peer, which never fails.
+pub const FIRST_ZONE: &str = "north";
+const SECOND_ZONE: &str = "east";
+/// The zone with two peers.
+pub const LARGE_ZONE: &str = "west";
+
 pub struct World<'a> {
     pub plan: Plan,
     pub report: &'a Report,
@@ -45,19 +51,19 @@ pub struct World<'a> {
 }
 
 impl<'a> World<'a> {
-    /// Starts a cluster of four peers: three voters and a learner. Its files are in `folder`.
+    /// Starts a cluster of four peers in three zones: three voters and a learner. Its files are in `folder`.
     pub async fn start(plan: Plan, report: &'a Report, folder: &Path) -> Result<World<'a>, SoakError> {
         let network = Network::start();
         report.say(&network.describe());
         let has_kubo = needs::missing(&[Need::Kubo]).is_none();
         let swarm = if has_kubo { Some(Swarm::start(network.own_address()).await) } else { None };
         let cluster = Cluster::new(folder, network.hosts(), swarm.as_ref().map(|swarm| swarm.entrance.clone()))?;
-        cluster.add(Kind::Embedded).await?;
+        cluster.add(Kind::Embedded, FIRST_ZONE).await?;
         add_administrator(&cluster).await?;
         let small_disk = if needs::missing(&SMALL_DISK).is_none() { Kind::SmallDisk } else { Kind::DataDisk };
         let kubo = if has_kubo { Kind::Kubo } else { Kind::DataDisk };
-        for kind in [small_disk, Kind::DataDisk, kubo] {
-            cluster.add(kind).await?;
+        for (kind, zone) in [(small_disk, SECOND_ZONE), (Kind::DataDisk, LARGE_ZONE), (kubo, LARGE_ZONE)] {
+            cluster.add(kind, zone).await?;
         }
         health::recovered(&cluster).await?;
         let site = RefCell::new(site::publish(&cluster, plan.seed).await?);

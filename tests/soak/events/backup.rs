@@ -13,7 +13,7 @@ use crate::check::list;
 use crate::cluster::Cluster;
 use crate::command::ctl;
 use crate::new_peer::{self, Kind, Place};
-use crate::world::World;
+use crate::world::{FIRST_ZONE, World};
 use crate::{files, health, site};
 
 const NAME: &str = "restored";
@@ -74,7 +74,7 @@ pub async fn restore_content(world: &World<'_>) -> Result<(), SoakError> {
     std::fs::create_dir(&folder)?;
     let restored = Cluster::new(&folder, Vec::new(), None)?;
     for _ in 0..2 {
-        restored.add(Kind::Embedded).await?;
+        restored.add(Kind::Embedded, FIRST_ZONE).await?;
     }
     health::recovered(&restored).await?;
     ctl(&restored, &["backup", "restore", &target]).await?;

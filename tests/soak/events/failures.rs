@@ -4,10 +4,8 @@ use std::rc::Rc;
 
 use ctl::client::{Client, Outcome};
 use pinfold_common::security::tls::ServiceKind;
-use pinfold_common::time::Timestamp;
 use pinfold_proto::api;
-use pinfold_proto::types::departure::Phase;
-use pinfold_proto::types::{Departure, PeerRepin, RepinStatusCall, RepinStatusReply, peer_repin};
+use pinfold_proto::types::{PeerRepin, RepinStatusCall, RepinStatusReply, peer_repin};
 use pinfold_tests::cluster::TIMEOUT;
 use rustix::process::Signal;
 
@@ -89,37 +87,6 @@ pub async fn outage(world: &World<'_>) -> Result<(), SoakError> {
 /// Reads the status of re-pinning, including the number of pins on each peer.
 async fn read_loads(client: Client) -> Outcome<RepinStatusReply> {
     Ok(client.repin().status(RepinStatusCall { loads: true }).await?.into_inner())
-}
-
-/// Deletes all data of a peer, removes the peer from the cluster, and adds a new peer.
-pub async fn replace(world: &World<'_>) -> Result<(), SoakError> {
-    let lost = world.choose(&world.cluster.of_kind(Kind::DataDisk))?;
-    world.disturb(&lost, SERVICES);
-    lost.kill().await;
-    std::fs::remove_dir_all(&lost.peer.folder)?;
-    std::fs::remove_dir_all(mount_point(&lost.peer.folder))?;
-    world.cluster.forget(&lost);
-    let steady = world.cluster.steady();
-    let request = api::RemovePeerRequest { peer_id: lost.id(), force: false, wait_ms: 1000, ..Default::default() };
-    eventually(RECOVERY_TIMEOUT, || async {
-        let remove = |client| remove_peer(client, request.clone());
-        let departure = world.cluster.try_at(&steady, "remove a peer", remove).await?;
-        match departure.phase() {
-            Phase::Removed => Ok(()),
-            Phase::Unspecified | Phase::Draining | Phase::Reallocating | Phase::Drained => {
-                Err(format!("{} is not removed yet: {departure:?}", lost.name).into())
-            }
-        }
-    })
-    .await?;
-    let since = Timestamp::now();
-    let new = world.cluster.add(Kind::DataDisk).await?;
-    world.disturbances.borrow_mut().begin(new.id(), SERVICES, since);
-    Ok(())
-}
-
-async fn remove_peer(client: Client, request: api::RemovePeerRequest) -> Outcome<Departure> {
-    Ok(client.cluster().remove_peer(request).await?.into_inner().departure.unwrap_or_default())
 }
 
 /// Stops the Kubo node of a peer. Restarts it when the cluster has noticed the failure.

@@ -9,6 +9,7 @@ mod customers;
 mod damaged_backup;
 mod failures;
 mod lines;
+mod machines;
 mod mount;
 mod publishing;
 mod storage;
@@ -38,8 +39,11 @@ pub enum Event {
     LineOutage,
     Tenants,
     ClockJump,
+    NewAddress,
     Outage,
+    Removal,
     Loss,
+    Snapshot,
     SlowLine,
     InterruptedUpload,
     AbsentMount,
@@ -48,6 +52,7 @@ pub enum Event {
     FullStorage,
     FullDisk,
     Collection,
+    ZoneOutage,
     KuboRestart,
     NewAdministrator,
     NewCertificate,
@@ -63,7 +68,11 @@ impl Event {
             Event::FrozenLeader => "the leader freezes",
             Event::Crash => "a peer crashes",
             Event::Outage => "a peer is away until its pins have moved",
-            Event::Replacement => "a new peer replaces a lost one",
+            Event::Replacement => "a new machine replaces a lost machine",
+            Event::Removal => "a lost peer is removed, and another added",
+            Event::NewAddress => "a machine gets another address",
+            Event::Snapshot => "a machine is restored from a snapshot",
+            Event::ZoneOutage => "a zone with two peers is away",
             Event::FullStorage => "content fills the storage of a peer",
             Event::FullDisk => "the disk of a peer is full",
             Event::KuboRestart => "the Kubo node restarts",
@@ -91,7 +100,7 @@ impl Event {
     fn obstacle(self) -> Option<String> {
         match self {
             Event::FullDisk => needs::missing(&SMALL_DISK).map(|missing| format!("this machine lacks {missing}")),
-            Event::LineOutage | Event::SlowLine => {
+            Event::LineOutage | Event::SlowLine | Event::NewAddress => {
                 needs::missing(&wan::NEEDS).map(|missing| format!("this machine lacks {missing}"))
             }
             Event::KuboRestart | Event::Visitors => {
@@ -101,6 +110,9 @@ impl Event {
             | Event::Crash
             | Event::Outage
             | Event::Replacement
+            | Event::Removal
+            | Event::Snapshot
+            | Event::ZoneOutage
             | Event::FullStorage
             | Event::NewAdministrator
             | Event::NewCertificate
@@ -125,7 +137,11 @@ impl Event {
             Event::FrozenLeader => failures::freeze_leader(world).await,
             Event::Crash => failures::crash(world).await,
             Event::Outage => failures::outage(world).await,
-            Event::Replacement => failures::replace(world).await,
+            Event::Replacement => machines::replace(world).await,
+            Event::Removal => machines::remove_and_add(world).await,
+            Event::NewAddress => machines::change_address(world).await,
+            Event::Snapshot => machines::restore_snapshot(world).await,
+            Event::ZoneOutage => machines::lose_zone(world).await,
             Event::FullStorage => storage::fill_with_content(world).await,
             Event::FullDisk => storage::fill_disk(world).await,
             Event::KuboRestart => failures::restart_kubo(world).await,
