@@ -70,7 +70,7 @@ impl Table<'_> {
 
     pub fn print(&self) {
         if !self.rows.is_empty() {
-            println!("\n| Work | Pinfold | Beside | Ratio | Goal |\n|---|---|---|---|---|");
+            println!("\n| Work | Pinfold | Compared with | Ratio | Goal |\n|---|---|---|---|---|");
         }
         for measured in &self.rows {
             let Row { work, beside, goal, .. } = &measured.row;
