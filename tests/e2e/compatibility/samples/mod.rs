@@ -27,6 +27,7 @@ const EXPORT: &str = "export.jsonl";
 const CONTENTS: &str = "contents.json";
 /// The target of a backup with content, in the folder of the first peer.
 const TARGET: &str = "backup-target";
+const UNPINNED_TEXT: &str = "kept without a pin";
 
 /// The text of a block that is too large for the database of the block store.
 fn large_text() -> String {
@@ -42,6 +43,8 @@ struct Contents {
     lists: BTreeMap<String, Vec<Value>>,
     /// The IPFS path of [`large_text`]. Only releases that have names and backups with content have it.
     large: Option<String>,
+    /// The CID of [`UNPINNED_TEXT`], if the release can keep uploads without a pin.
+    unpinned: Option<String>,
 }
 
 impl Contents {
@@ -146,6 +149,9 @@ async fn the_cluster_of_every_release_starts_with_all_its_data() {
         sample.assert_has_all_pins(&cluster.ctl(&["state", "export", "--consistent"]).await);
         sample.assert_has_users(&cluster).await;
         eventually("all copies", || async { is_pinned_everywhere(&cluster).await.then_some(()) }).await;
+        if let Some(cid) = &sample.contents.unpinned {
+            assert_eq!(cluster.ctl(&["cat", cid]).await, UNPINNED_TEXT);
+        }
         // This would delete the content if the nodes had forgotten their pins.
         cluster.ctl(&["ipfs", "gc"]).await;
         for (path, text) in &sample.contents.all_files() {

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use libp2p_identity::Keypair;
-use pinfold_test_http::{Client, Request};
+use pinfold_test_http::{Client, Part, Request};
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::content;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::folder::{self, PEERS};
 use super::local_cluster::{LocalCluster, USER, password, ports, reserve_ports};
-use super::{CLUSTER, CONTENTS, Contents, EXPORT, TARGET, is_pinned_everywhere, large_text};
+use super::{CLUSTER, CONTENTS, Contents, EXPORT, TARGET, UNPINNED_TEXT, is_pinned_everywhere, large_text};
 use crate::compatibility::release::{Release, documents};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,11 +31,12 @@ async fn record_samples() {
     })
     .await;
 
-    let files = add_files(&cluster, &folder.path().join("upload")).await;
+    let mut files = add_files(&cluster, &folder.path().join("upload")).await;
     add_pins(&cluster).await;
     let mut lists = BTreeMap::new();
     let has = async |command: &str| release.output("ctl", &[command, "--help"], "").await.status.success();
     let mut large = None;
+    let mut unpinned = None;
     if has("user").await {
         add_users_and_their_pins(&mut cluster).await;
         if has("publish").await {
@@ -43,6 +45,11 @@ async fn record_samples() {
             if has("diff").await {
                 add_tenants(&cluster).await;
                 add_site(&cluster, &folder.path().join("docs")).await;
+            }
+            if has("uploads").await {
+                files.extend([upload_with_link().await]);
+                cluster = keep_unpinned(cluster, &release, folder.path()).await;
+                unpinned = Some(upload_without_pin().await);
             }
             let mut names = documents(&cluster.ctl(&["--enc", "json", "name", "ls"]).await);
             // A restore changes these fields.
@@ -63,7 +70,7 @@ async fn record_samples() {
     }
     cluster.stop().await;
 
-    let contents = serde_json::to_string_pretty(&Contents { files, lists, large }).unwrap();
+    let contents = serde_json::to_string_pretty(&Contents { files, lists, large, unpinned }).unwrap();
     fs::write(&archive, folder::pack(folder.path())).unwrap();
     fs::write(archive.with_file_name(EXPORT), export).unwrap();
     fs::write(archive.with_file_name(CONTENTS), contents + "\n").unwrap();
@@ -129,6 +136,39 @@ async fn add_tenants(cluster: &LocalCluster) {
         cluster.ctl_as(tenant, &["pin", "add", "--no-status", &name, &metadata, "--expire-in=100y", &cid], "").await;
     }
     cluster.ctl(&["user", "set", "eve", "--suspend"]).await;
+}
+
+/// Sends a request of the administrator, which must succeed.
+async fn send(port: u16, request: Request) -> Value {
+    let login = format!("Basic {}", BASE64_STANDARD.encode(format!("{USER}:{}", password())));
+    let reply = request.header("authorization", &login).send(&format!("127.0.0.1:{port}")).await.unwrap();
+    assert_eq!(reply.status, 200, "{}", reply.text());
+    reply.json()
+}
+
+/// Uses up an upload link. Returns the IPFS path and the text of its file.
+async fn upload_with_link() -> (String, String) {
+    const TEXT: &str = "uploaded with a link";
+    let link = send(ports(0).gateway, Request::line("POST /upload-links?max-size=1000&name=linked")).await;
+    let upload = Request::new("POST", link["path"].as_str().unwrap()).multipart(&[Part::file("f", TEXT.as_bytes())]);
+    let added = send(ports(0).gateway, upload).await;
+    (format!("/ipfs/{}", added["cid"].as_str().unwrap()), TEXT.to_owned())
+}
+
+/// Restarts the cluster, so that its first peer keeps uploads without a pin.
+async fn keep_unpinned(cluster: LocalCluster, release: &Release, folder: &Path) -> LocalCluster {
+    cluster.stop().await;
+    let config = format!("--config={}", folder::peer(folder, 0).display());
+    release.prints("ctl", &[&config, "config", "set", "api.ipfsproxy.keep_unpinned", "true"]).await;
+    let mut restarted = LocalCluster::start(release, folder, PEERS).await;
+    restarted.has_users = true;
+    restarted
+}
+
+/// Returns the CID. The user has a quota, so the state gets a reservation for the upload.
+async fn upload_without_pin() -> String {
+    let upload = Request::line("POST /api/v0/add?pin=false").multipart(&[Part::file("f", UNPINNED_TEXT.as_bytes())]);
+    send(ports(0).ipfs_proxy, upload).await["Hash"].as_str().unwrap().to_owned()
 }
 
 /// Creates pins with various options, and one that is removed again.
