@@ -105,7 +105,8 @@ async fn settings_are_shown_with_their_origin_and_without_secrets() {
     assert!(!out.contains("5e5e") && !out.contains("hunter2"), "{out}");
 
     let (_, out) = ctl_config(folder.path(), &["show", "repin", "cluster.mdns_interval"], &variables).await;
-    assert!(out.contains("How long a peer must have failed") && out.contains("CLUSTER_REPIN_GRACE"), "{out}");
+    let grace = KEYS.iter().find(|key| key.path == "repin.grace").unwrap();
+    assert!(out.contains(grace.description()) && out.contains("CLUSTER_REPIN_GRACE"), "{out}");
     assert!(out.contains("cluster.mdns_interval: has no effect") && !out.contains("backup.keep"), "{out}");
     assert_eq!(ctl_config(folder.path(), &["show", "repin.grce"], &[]).await.0, 1);
 }
