@@ -253,6 +253,7 @@ async fn events_arrive_without_a_gap_over_reconnects_restarts_and_a_new_leader()
     cluster.leader(&[at, other]).await;
     change(&cluster, other, "with a new leader").await;
     consensus.resume().await;
+    cluster.peer(at).wait_ready(TIMEOUT, |_| {}).await.unwrap();
     mirror.catch_up(&cluster, at).await;
 
     // Restart all services of the peer, so that they lose everything that is not on disk.

@@ -5,7 +5,7 @@ use pinfold_common::security::identity::Identity;
 use pinfold_proto::api;
 use pinfold_proto::types::{KeyValue, PinOptions};
 use pinfold_test_http::{Client, Part, Request};
-use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 
 use super::Target;
 use crate::pinning::settled;
@@ -110,7 +110,7 @@ async fn no_option_of_a_pin_is_lost_on_any_way() {
     import.arg("--config").arg(&imported.peer(0).folder).args(["state", "import", "--force"]).arg(&export);
     pinfold_tests::process::run(&mut import);
     imported.peer(0).resume().await;
-    imported.leader(&[0]).await;
+    imported.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
     for cid in &cids {
         assert_eq!(options_of(&imported, cid).await, options_of(&cluster, cid).await, "{cid} from the export");
     }

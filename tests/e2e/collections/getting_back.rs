@@ -1,7 +1,7 @@
 //! Getting content, pins, users and versions back.
 
 use pinfold_test_support::wait::eventually;
-use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::stored::{self, Damage};
 
 use super::Keeper;
@@ -93,6 +93,7 @@ async fn a_collection_that_has_outgrown_its_peer_goes_to_another_one() {
     let limit = vec![("ipfs.embedded.storage_max_bytes", serde_json::json!(10_000_000))];
     pinfold_common::config::update(&first.folder, limit).unwrap();
     first.resume().await;
+    first.wait_ready(TIMEOUT, |_| {}).await.unwrap();
     eventually("the limit", || async { keeper.run("ctl usage").await.out.contains("of 10").then_some(()) }).await;
 
     keeper.fill("box", 1..14);

@@ -116,6 +116,7 @@ async fn removed_pins_that_come_back_with_a_snapshot_of_the_data_disk_wait_for_a
     std::fs::remove_dir_all(peer.folder.join("ipfs")).unwrap();
     copy_folder(&snapshot.folder, &peer.folder.join("ipfs"));
     peer.resume().await;
+    wait_until_ready(&peer.folder).await;
     wait_for_text(&peer.folder, &["approve"], &removed).await;
     assert!(!ctl_prints(&peer.folder, &["approve"]).await.contains(&kept));
     wait_for_text(&peer.folder, &["approve", "--all"], "1 unpin approved").await;
