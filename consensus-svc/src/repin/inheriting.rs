@@ -9,6 +9,7 @@ use super::Repin;
 use super::plan::heirs::{self, Inheritance};
 use super::walk::{PinWalk, Relation};
 use crate::cluster::unreadable;
+use crate::pinset::census::is_chosen;
 
 /// Deletes the record of the heir when no pin names the old peer any more.
 pub(super) async fn settle(repin: &Repin, term: u64, inheritance: Inheritance) -> Result<()> {
@@ -18,7 +19,10 @@ pub(super) async fn settle(repin: &Repin, term: u64, inheritance: Inheritance) -
         for relation in [Relation::Allocated, Relation::Leaving] {
             let mut walk = PinWalk::new([old.clone()], relation);
             while let Some(pins) = walk.next(state).await.map_err(unreadable)? {
-                let moves = pins.iter().map(|pin| heirs::handed_over(pin, old, heir)).collect();
+                let (chosen, others): (Vec<_>, Vec<_>) = pins.iter().partition(|pin| is_chosen(pin, old));
+                let puts = chosen.iter().map(|pin| heirs::handed_over_with_choice(pin, old, heir)).collect();
+                count += repin.change_pins(term, puts, |puts| Kind::PutMany(storage::PutMany { puts })).await?;
+                let moves = others.iter().map(|pin| heirs::handed_over(pin, old, heir)).collect();
                 count +=
                     repin.change_pins(term, moves, |moves| Kind::Reallocate(storage::Reallocate { moves })).await?;
             }

@@ -28,6 +28,11 @@ async fn a_replacement_waits_for_silence_and_for_consent_to_lose_an_only_copy_an
     ctl_prints(&new.folder, &["init", "--if-missing", "--join", &forced]).await;
     let _running = new.start();
     wait_until_pinned(&cluster, &shared, &new.id()).await;
+    let export = ctl_prints(first, &["state", "export", "--consistent"]).await;
+    let pin = export.lines().find(|line| line.contains(&shared)).unwrap();
+    let pin: serde_json::Value = serde_json::from_str(pin).unwrap();
+    let chosen = &pin["owner_options"][0]["chosen_peers"];
+    assert_eq!(*chosen, serde_json::json!([cluster.peer(1).peer_id.to_string(), new.id()]), "{pin}");
     let members = ctl_prints(first, &["peers", "ls"]).await;
     assert!(members.contains(&format!("{} | peer2", new.id())), "{members}");
     assert!(!members.contains(&format!("{} |", cluster.peer(2).peer_id)), "{members}");

@@ -63,17 +63,8 @@ pub fn due(peers: &PeerTable, settings: &BTreeMap<String, String>) -> Vec<Inheri
 
 /// Puts the heir in each place of the old peer. If the heir holds the pin already, the pin has one holder less.
 pub fn handed_over(pin: &types::Pin, old: &PeerBytes, heir: &PeerBytes) -> storage::Move {
-    let replace = |peers: &[PeerBytes]| {
-        let mut replaced: Vec<PeerBytes> = Vec::new();
-        for peer in peers.iter().map(|peer| if peer == old { heir } else { peer }) {
-            if !replaced.iter().any(|known| known == peer) {
-                replaced.push(peer.clone());
-            }
-        }
-        replaced
-    };
-    let allocations = replace(pin.allocations());
-    let mut leaving = replace(pin.leaving());
+    let allocations = with_heir(pin.allocations(), old, heir);
+    let mut leaving = with_heir(pin.leaving(), old, heir);
     leaving.retain(|peer| !allocations.contains(peer));
     storage::Move {
         cid: pin.cid.clone(),
@@ -81,6 +72,27 @@ pub fn handed_over(pin: &types::Pin, old: &PeerBytes, heir: &PeerBytes) -> stora
         allocations: PeerBytes::into_list(allocations),
         leaving: PeerBytes::into_list(leaving),
     }
+}
+
+/// Like [`handed_over`], for a pin whose requests have chosen the old peer. They choose the heir instead, because the copy
+/// could otherwise move away to restore the spread.
+pub fn handed_over_with_choice(pin: &types::Pin, old: &PeerBytes, heir: &PeerBytes) -> storage::Put {
+    let storage::Move { allocations, leaving, expected_revision, .. } = handed_over(pin, old, heir);
+    let mut pin = types::Pin { allocations, leaving, ..pin.clone() };
+    for request in &mut pin.owner_options {
+        request.chosen_peers = PeerBytes::into_list(with_heir(request.chosen_peers(), old, heir));
+    }
+    storage::Put { pin: Some(pin), expected_revision, ..storage::Put::default() }
+}
+
+fn with_heir(peers: &[PeerBytes], old: &PeerBytes, heir: &PeerBytes) -> Vec<PeerBytes> {
+    let mut replaced: Vec<PeerBytes> = Vec::new();
+    for peer in peers.iter().map(|peer| if peer == old { heir } else { peer }) {
+        if !replaced.contains(peer) {
+            replaced.push(peer.clone());
+        }
+    }
+    replaced
 }
 
 #[cfg(test)]
