@@ -204,7 +204,10 @@ impl Collector {
     /// An old lease may belong to a pin that this peer has not heard of. It therefore ends only if the tracker is known
     /// to be up to date.
     async fn end_expired(&self) -> Result<()> {
-        let expired = self.leases.select(|lease| lease.pinned_at.is_none() && lease.age() >= DEFAULT_PROTECTION);
+        // After an import or a restore of the pinset, the log may never reach the index that a lease has recorded.
+        let position = *self.tracker.store.position().borrow();
+        let awaits_pin = |lease: &Lease| lease.pinned_at.is_none_or(|at| at > position);
+        let expired = self.leases.select(|lease| awaits_pin(lease) && lease.age() >= DEFAULT_PROTECTION);
         if expired.is_empty() || !self.catch_up().await {
             return Ok(());
         }

@@ -31,12 +31,16 @@ pub struct Entry {
     pub roots: String,
     /// A user, and a number of bytes.
     pub charge: Option<(String, u64)>,
+    /// The log index at which the pinset contains the roots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pinned_at: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Line {
     Begin(Entry),
+    Pinned { id: u64, index: u64 },
     End(Vec<u64>),
 }
 
@@ -78,6 +82,11 @@ impl Journal {
         self.write(Line::Begin(entry)).await
     }
 
+    /// Does not wait for the disk. If the line is lost, the lease lasts until it expires.
+    pub fn pinned(&self, id: u64, index: u64) {
+        let _ = self.0.try_send(Write { line: Line::Pinned { id, index }, done: oneshot::channel().0 });
+    }
+
     /// A lease whose end does not reach the disk begins again at the next start, and then expires.
     pub async fn end(&self, ids: Vec<u64>) {
         let _ = self.write(Line::End(ids)).await;
@@ -108,6 +117,11 @@ fn running(content: &[u8]) -> Vec<Entry> {
     for line in content.split(|byte| matches!(byte, b'\n' | 0)).filter_map(Line::decode) {
         match line {
             Line::Begin(entry) => drop(entries.insert(entry.id, entry)),
+            Line::Pinned { id, index } => {
+                if let Some(entry) = entries.get_mut(&id) {
+                    entry.pinned_at = Some(index);
+                }
+            }
             Line::End(ids) => ids.iter().for_each(|id| drop(entries.remove(id))),
         }
     }
@@ -185,7 +199,7 @@ mod tests {
     use super::*;
 
     fn entry(id: u64) -> Entry {
-        Entry { id, began_at: 5, roots: "ab".repeat(5000), charge: Some(("a b\n".to_owned(), 7)) }
+        Entry { id, began_at: 5, roots: "ab".repeat(5000), charge: Some(("a b\n".to_owned(), 7)), pinned_at: None }
     }
 
     #[tokio::test]

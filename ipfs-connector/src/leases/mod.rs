@@ -118,10 +118,11 @@ impl Leases {
         let folder = connector_folder.join(FOLDER);
         let mut table = read_files(&folder).map_err(|error| failed(&folder, &error))?;
         let (journal, entries) = Journal::open(&folder).map_err(|error| failed(&folder, &error))?;
-        for Entry { id, began_at, roots, charge } in entries {
+        for Entry { id, began_at, roots, charge, pinned_at } in entries {
             let age = Duration::from_secs(u64::try_from(Timestamp::now().seconds - began_at).unwrap_or(0));
             let charge = charge.map(|(user, bytes)| Charge { user, bytes });
-            table.insert(Lease::new(id, parse_roots(&hex::decode(roots).unwrap_or_default()), age, charge));
+            let roots = parse_roots(&hex::decode(roots).unwrap_or_default());
+            table.insert(Lease { pinned_at, ..Lease::new(id, roots, age, charge) });
         }
         Ok(Leases { folder: folder.into(), table: Arc::new(Mutex::new(table)), journal })
     }
@@ -140,6 +141,7 @@ impl Leases {
             began_at: Timestamp::now().seconds,
             roots: hex::encode(roots.concat()),
             charge: charge.clone().map(|Charge { user, bytes }| (user, bytes)),
+            pinned_at: None,
         };
         let lease = Lease::new(id, roots, Duration::ZERO, charge);
         let mut evicted = Vec::new();
@@ -160,6 +162,7 @@ impl Leases {
     pub fn set_pinned(&self, id: u64, index: u64) {
         if let Some(lease) = self.table.lock().leases.get_mut(&id) {
             lease.pinned_at = Some(index);
+            self.journal.pinned(id, index);
         }
     }
 
@@ -261,6 +264,18 @@ mod tests {
         assert_eq!(found, [(kept, roots)]);
         assert!(leases.new_id() > kept);
         assert_eq!(leases.charged_to("a.b"), 7);
+    }
+
+    #[tokio::test]
+    async fn a_lease_knows_of_its_pin_after_a_restart() {
+        let folder = tempfile::tempdir().unwrap();
+        let leases = Leases::open(folder.path()).unwrap();
+        leases.add(1, Vec::new(), None).await.unwrap();
+        leases.set_pinned(1, 40);
+        leases.add(2, Vec::new(), None).await.unwrap();
+
+        let found = Leases::open(folder.path()).unwrap().select(|_| true);
+        assert_eq!(found.iter().map(|lease| lease.pinned_at).collect::<Vec<_>>(), [Some(40), None]);
     }
 
     #[tokio::test]
