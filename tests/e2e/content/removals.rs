@@ -116,8 +116,6 @@ async fn with_manual_collection_only_purged_content_goes_even_from_a_peer_that_w
     let (removed_cid, secret) =
         (upload(&cluster, 0, "", &[1]).await, upload(&cluster, 0, "replication=-1", &[2, 3]).await);
     settled(&cluster, 0, &secret, 3).await;
-    // This ends the lease of the upload, which would last for an hour after a crash.
-    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
     cluster.ctl_prints(0, &["pin", "rm", "--wait", &removed_cid]).await;
     cluster.peer(2).kill().await;
     cluster.leader(&[0, 1]).await;
