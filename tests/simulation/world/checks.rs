@@ -156,7 +156,7 @@ impl World {
                 let peer = self.index_of_node(away.node_id);
                 self.log_event(|| format!("peer {peer} is away"));
                 assert!(!self.is_working(peer), "peer {peer} is healthy, but was declared away");
-                let silent = self.now - self.peers[peer].down_since;
+                let silent = self.now - self.peers[peer].last_ran;
                 assert!(silent >= self.setup.grace, "peer {peer} was silent for only {silent} s");
                 assert!(
                     matches!(self.state(peer), State::Healthy | State::Draining),

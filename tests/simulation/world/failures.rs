@@ -66,16 +66,12 @@ impl World {
         if self.is_working(peer) {
             self.log_event(|| format!("peer {peer} freezes for {seconds} s"));
             self.peers[peer].frozen_until = self.now + seconds;
-            self.peers[peer].down_since = self.now;
         }
     }
 
     pub(super) fn kill(&mut self, peer: usize) {
         if self.peers[peer].is_up {
             self.log_event(|| format!("peer {peer} dies"));
-            if self.peers[peer].frozen_until <= self.now {
-                self.peers[peer].down_since = self.now;
-            }
             self.peers[peer].is_up = false;
             self.peers[peer].fetching.clear();
             self.peers[peer].followed = 0;

@@ -74,7 +74,8 @@ struct Peer {
     domains: Vec<String>,
     is_removed: bool,
     is_up: bool,
-    down_since: u64,
+    /// The last second in which its processes ran. A peer that dies in the second of its return has not run.
+    last_ran: u64,
     /// Time until which the processes are paused. For other peers, this looks like a crash.
     frozen_until: u64,
     /// Time until which all pings of this peer are lost. Raft messages still arrive.
@@ -191,7 +192,7 @@ impl Peer {
             domains: Vec::new(),
             is_removed: false,
             is_up: true,
-            down_since: 0,
+            last_ran: 0,
             frozen_until: 0,
             gossip_lost_until: 0,
             ipfs_is_down: false,
@@ -248,6 +249,11 @@ impl World {
     /// Simulates one second.
     pub fn step(&mut self) {
         self.now += 1;
+        for peer in 0..self.peers.len() {
+            if self.is_working(peer) {
+                self.peers[peer].last_ran = self.now;
+            }
+        }
         self.gossip();
         self.follow();
         self.elect();

@@ -76,7 +76,7 @@ impl World {
         let detector = FailureDetector::new(id, Duration::from_secs(self.setup.ping_ttl), now);
         let domains = self.random_place();
         self.log_event(|| format!("peer {} joins on {domains:?}", self.peers.len()));
-        self.peers.push(Peer { domains, ..Peer::new(id, row.node_id, detector) });
+        self.peers.push(Peer { domains, last_ran: self.now, ..Peer::new(id, row.node_id, detector) });
         let members = self.members();
         for peer in &mut self.peers {
             peer.detector.set_members(members.iter().copied(), now);
@@ -201,28 +201,32 @@ impl World {
     }
 
     pub(super) fn zones_of(&self, holders: &[Vec<u8>]) -> usize {
-        self.places_of(holders, ZONE).len()
+        let zones = holders.iter().filter_map(|holder| self.peers[self.index_of(holder)].domains.get(ZONE));
+        zones.collect::<BTreeSet<_>>().len()
     }
 
-    fn places_of(&self, holders: &[Vec<u8>], level: usize) -> BTreeSet<&String> {
-        holders.iter().filter_map(|holder| self.peers[self.index_of(holder)].domains.get(level)).collect()
+    /// The numbers of pairs of holders that share a zone, and that share a machine.
+    fn pairs_in_one_place(&self, holders: &[Vec<u8>]) -> [usize; 2] {
+        [ZONE, MACHINE].map(|level| {
+            let places: Vec<&String> =
+                holders.iter().map(|holder| &self.peers[self.index_of(holder)].domains[level]).collect();
+            (0..places.len()).map(|at| places[..at].iter().filter(|place| **place == places[at]).count()).sum()
+        })
     }
 
-    /// Whether the replicas could be in more zones, or on more machines of their zones. Does not use the product's logic.
+    /// Whether any move of a replica would spread the pin more evenly. Does not use the product's logic.
     pub(super) fn is_badly_spread(&self, pin: &types::Pin) -> bool {
-        if !self.has_places() || pin.allocations.iter().any(|holder| is_chosen(pin, PeerBytes::of(holder))) {
+        if !self.has_places() {
             return false;
         }
-        let staying: Vec<Vec<u8>> =
-            self.view.peers.members().filter(|row| !row.draining).map(|row| row.peer_id.clone()).collect();
-        let lacks = |level: usize, holders: &[Vec<u8>], candidates: &[Vec<u8>]| {
-            self.places_of(holders, level).len() < holders.len().min(self.places_of(candidates, level).len())
+        let holders = &pin.allocations;
+        let is_better = |at: usize, peer: &Vec<u8>| {
+            let mut moved = holders.clone();
+            moved[at].clone_from(peer);
+            !is_chosen(pin, PeerBytes::of(&holders[at]))
+                && self.pairs_in_one_place(&moved) < self.pairs_in_one_place(holders)
         };
-        let in_zone = |peers: &[Vec<u8>], zone: &String| -> Vec<Vec<u8>> {
-            peers.iter().filter(|peer| self.peers[self.index_of(peer)].domains[ZONE] == *zone).cloned().collect()
-        };
-        let mut zones = self.places_of(&pin.allocations, ZONE).into_iter();
-        lacks(ZONE, &pin.allocations, &staying)
-            || zones.any(|zone| lacks(MACHINE, &in_zone(&pin.allocations, zone), &in_zone(&staying, zone)))
+        let mut free = self.view.peers.members().filter(|row| !row.draining && !holders.contains(&row.peer_id));
+        free.any(|row| (0..holders.len()).any(|at| is_better(at, &row.peer_id)))
     }
 }
