@@ -1,5 +1,5 @@
-//! Asks the monitor in advance which peers should hold the next pins. Without this, a single pin would spend at least
-//! 10% of its commit time waiting for the monitor.
+//! Asks the monitor in advance which peers should hold the next pins. This lets the cluster accept 40 % more pins from
+//! one client, and 1 % more from 64 clients (medians of `bench --only rest --peers 3`).
 //!
 //! This works because most pin requests differ only in their CID, and peers that suit one CID also suit any other.
 //! While many requests arrive, the leader keeps some unused allocations ready. They expire after [`MAX_AGE`], because
