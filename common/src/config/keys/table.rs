@@ -423,7 +423,7 @@ pub const KEYS: &[Key] = keys! {
     /// Delegated routers. The node asks them who provides content on the public IPFS network, and where IPNS names
     /// point. If the list is empty, the node asks nobody.
     "ipfs.routers", Texts, "[\"https://delegated-ipfs.dev\",\"https://cid.contact\"]", Shown;
-    /// Also fetch content from providers with private addresses. Anybody can announce such a provider, and thereby make
+    /// Also fetch content from providers with private addresses. Anybody can announce a private address, and thereby make
     /// this peer send requests into your network.
     "ipfs.allow_private_providers", Bool, "false", Hidden;
     /// Folder in which the node stores its blocks, relative to the peer's folder.
