@@ -49,8 +49,7 @@ impl Membership for Services {
     }
 
     async fn only_copies(&self, request: Request<OnlyCopiesCall>) -> Result<Response<OnlyCopiesReply>, Status> {
-        let cids = membership::only_copies(&self.cluster, request.into_inner().node_id).await?;
-        Ok(Response::new(OnlyCopiesReply { cids }))
+        Ok(Response::new(membership::only_copies(&self.cluster, request.into_inner()).await?))
     }
 
     async fn introduce(&self, request: Request<IntroduceCall>) -> Result<Response<IntroduceReply>, Status> {

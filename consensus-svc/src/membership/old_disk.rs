@@ -3,44 +3,70 @@
 
 use std::time::Duration;
 
-use pinfold_common::Result;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::rpc::channel::{Channels, call};
 use pinfold_common::security::tls::ServiceKind;
+use pinfold_common::{Cid, Result};
 use pinfold_proto::connector::ProvidesCall;
 use pinfold_proto::connector::holdings_client::HoldingsClient;
-use pinfold_proto::consensus::OnlyCopiesCall;
 use pinfold_proto::consensus::membership_client::MembershipClient;
+use pinfold_proto::consensus::{OnlyCopiesCall, OnlyCopiesReply};
 
 use crate::cluster::Cluster;
 use crate::config::{Config, KnownPeer};
 use crate::survival;
 
 const ASK_DEADLINE: Duration = Duration::from_secs(15);
+/// Number of pins that are looked up on this peer's disk at the same time.
+const PARALLEL: usize = 16;
 
 /// The part of the member.
-pub async fn only_copies(cluster: &Cluster, node_id: u64) -> Result<Vec<Vec<u8>>> {
+pub async fn only_copies(cluster: &Cluster, request: OnlyCopiesCall) -> Result<OnlyCopiesReply> {
     let facts = cluster.state.facts();
-    match facts.peers.storing().find(|row| row.node_id == node_id) {
-        Some(row) => survival::newest_only_copies(cluster, row.peer_id()).await,
-        None => Ok(Vec::new()),
+    match facts.peers.storing().find(|row| row.node_id == request.node_id) {
+        Some(row) => survival::only_copies::list(cluster, row.peer_id(), request.after).await,
+        None => Ok(OnlyCopiesReply::default()),
     }
 }
 
-/// Whether this peer's IPFS node has the content that only the node `replaces` holds in the cluster.
+/// Whether this peer's IPFS node has every pin that only the node `replaces` holds in the cluster. A sample would not
+/// do, because an older copy of the disk lacks only a few of the pins.
 pub async fn is_here(config: &Config, channels: &Channels, member: &KnownPeer, replaces: u64) -> Result<bool> {
     let mut membership = MembershipClient::new(channels.to(ServiceKind::Consensus, &member.peer_id, &member.host_port));
-    let asking = membership.only_copies(OnlyCopiesCall { node_id: replaces });
-    let cids = call("ask for the only copies of the replaced peer", ASK_DEADLINE, asking).await?.cids;
-
-    let mut own = HoldingsClient::new(channels.to(ServiceKind::Connector, &channels.own(), &config.own_connector));
-    for cid in &cids {
-        let asking = own.provides(ProvidesCall { cid: cid.clone() });
-        if !call("look for the old content on this peer", ASK_DEADLINE, asking).await?.found {
-            let missing = cid_from_bytes(cid)?;
+    let mut found = 0;
+    let mut after = Vec::new();
+    loop {
+        let asking = membership.only_copies(OnlyCopiesCall { node_id: replaces, after });
+        let reply = call("ask for the only copies of the replaced peer", ASK_DEADLINE, asking).await?;
+        found += reply.cids.len();
+        if let Some(missing) = first_missing(config, channels, reply.cids).await? {
             tracing::info!(%missing, "the data folder lacks a pin that only the replaced peer had");
             return Ok(false);
         }
+        if reply.next.is_empty() {
+            return Ok(found > 0);
+        }
+        tracing::info!(found, "looking for the only copies of the replaced peer in the data folder");
+        after = reply.next;
     }
-    Ok(!cids.is_empty())
+}
+
+async fn first_missing(config: &Config, channels: &Channels, cids: Vec<Vec<u8>>) -> Result<Option<Cid>> {
+    let own = HoldingsClient::new(channels.to(ServiceKind::Connector, &channels.own(), &config.own_connector));
+    let look_up = |cid: Vec<u8>| {
+        let mut own = own.clone();
+        async move {
+            let asking = own.provides(ProvidesCall { cid: cid.clone(), needs_pin: true });
+            let reply = call("look for the old content on this peer", ASK_DEADLINE, asking).await;
+            reply.map(|reply| (cid, reply.found))
+        }
+    };
+    let mut answers = stream::iter(cids).map(look_up).buffered(PARALLEL);
+    while let Some((cid, is_found)) = answers.try_next().await? {
+        if !is_found {
+            return cid_from_bytes(&cid).map(Some);
+        }
+    }
+    Ok(None)
 }

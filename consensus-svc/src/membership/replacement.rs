@@ -76,7 +76,7 @@ pub(super) async fn make_way(
     }
     check_others_are_majority(cluster, old.node_id).await.map_err(|error| refused(error.message))?;
     if !request.may_give_up_copies && !old.witness && old.peer_id != joiner.to_bytes() {
-        let outage = survival::only_copies(cluster, old.peer_id()).await?;
+        let outage = survival::only_copies::count(cluster, old.peer_id()).await?;
         if outage.unreadable_pins > 0 {
             let example = outage.unreadable_cids.first().and_then(|cid| cid_from_bytes(cid).ok());
             return Err(refused(format!(

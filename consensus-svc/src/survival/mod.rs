@@ -1,13 +1,14 @@
 //! Says what the cluster would survive. It asks all members on the spot, and takes the pins from the census, so the time
 //! does not depend on their number. Works without a leader.
 
+pub mod only_copies;
 pub mod outages;
 mod room;
 pub mod selection;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,8 +43,6 @@ const CENSUS_DEADLINE: Duration = Duration::from_secs(20);
 const SEARCH_DEADLINE: Duration = Duration::from_secs(3);
 /// Number of pins read at once.
 const PAGE: usize = 500;
-/// Maximum number of the newest only copies that a replacement must show.
-const MAX_NEWEST: usize = 1000;
 
 /// `is_ready` says whether this peer is ready.
 pub async fn assess(cluster: &Cluster, is_ready: bool, request: SurvivalCall) -> Result<SurvivalReply> {
@@ -89,62 +88,6 @@ pub async fn assess(cluster: &Cluster, is_ready: bool, request: SurvivalCall) ->
         peers: placed,
         outages,
     })
-}
-
-/// What is lost if a member that does not answer never returns.
-pub async fn only_copies(cluster: &Cluster, peer_id: &PeerBytes) -> Result<Outage> {
-    Ok(loss_of(cluster, peer_id).await?.outage)
-}
-
-/// Returns some of the pins that [`only_copies`] counts, above all the newest, which an older copy of a disk lacks.
-pub async fn newest_only_copies(cluster: &Cluster, peer_id: &PeerBytes) -> Result<Vec<Vec<u8>>> {
-    let Loss { situation, position, outage } = loss_of(cluster, peer_id).await?;
-    if outage.unreadable_pins == 0 {
-        return Ok(Vec::new());
-    }
-    let deadline = Instant::now() + SEARCH_DEADLINE;
-    let mut newest = BTreeSet::new();
-    let mut after = 0;
-    while Instant::now() < deadline {
-        let page = cluster.state.allocated_to(peer_id, after, PAGE).await.map_err(unreadable)?;
-        let Some(last) = page.last() else { break };
-        after = last.row;
-        for pin in page.iter().map(|held| &held.pin) {
-            if pin.stored && pin.leaving.is_empty() && situation.depends_on(pin, &[position]) {
-                newest.insert((pin.revision, pin.cid.clone()));
-            }
-            if newest.len() > MAX_NEWEST {
-                newest.pop_first();
-            }
-        }
-    }
-
-    // The examples also cover pins without allocations. No disk has the content of a pin that was never fetched.
-    let examples = cluster.state.get_many(CidBytes::of_list(&outage.unreadable_cids)).await.map_err(unreadable)?;
-    newest.extend(examples.into_values().filter(|pin| pin.stored).map(|pin| (pin.revision, pin.cid)));
-    Ok(newest.into_iter().rev().map(|(_, cid)| cid).collect())
-}
-
-struct Loss {
-    situation: Situation,
-    /// Of the lost member in `situation`.
-    position: usize,
-    outage: Outage,
-}
-
-async fn loss_of(cluster: &Cluster, peer_id: &PeerBytes) -> Result<Loss> {
-    let census = census(cluster).await?;
-    let (mut members, answers) = ask_members(cluster, &cluster.state.facts().peers, true, census.index).await?;
-    let incomplete = incomplete_pins(cluster, answers).await?;
-    let position = members.iter().position(|member| *peer_id == member.placed.peer_id);
-    let position = position.ok_or_else(|| Error::unavailable("the members have changed; try again"))?;
-    members[position].assume_serving();
-    let computing = tokio::task::spawn_blocking(move || {
-        let situation = Situation::new(members, &without(census, &incomplete), &incomplete);
-        let outage = situation.outage(Scope::Chosen, "", &[position]);
-        Loss { situation, position, outage }
-    });
-    computing.await.map_err(|error| Error::internal(format!("count the only copies: {error}")))
 }
 
 async fn census(cluster: &Cluster) -> Result<Arc<Census>> {

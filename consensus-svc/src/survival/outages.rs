@@ -159,6 +159,12 @@ impl Situation {
         self.copies_of(pin).complete.iter().all(|at| stopped.contains(at))
     }
 
+    /// Whether a member is a holder or a former holder of a pin, and no other peer has confirmed a copy.
+    pub fn is_only_on(&self, pin: &IncompletePin, member: usize) -> bool {
+        self.incomplete_copies(pin)
+            .is_some_and(|copies| copies.involved.contains(&member) && copies.complete.iter().all(|at| *at == member))
+    }
+
     /// The copies in which a stopped peer is involved, each once.
     fn affected<'a>(&'a self, stopped: &'a [usize], is_stopped: &'a [bool]) -> impl Iterator<Item = &'a Copies> {
         stopped.iter().flat_map(move |member| {

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
-use pinfold_common::Error;
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
 use pinfold_common::model::pin::PinMode;
+use pinfold_common::{Cid, Error};
 use pinfold_proto::connector::holdings_server::Holdings;
 use pinfold_proto::connector::{
     AnnounceCall, AnnounceReply, HoldingsCall, HoldingsReply, IncompleteCall, IncompleteReply, LacksCall, LacksReply,
@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
+use crate::node::PinState;
 use crate::tracker::holdings::PARALLEL;
 use crate::{remainders, single_blocks};
 
@@ -132,15 +133,22 @@ impl Holdings for HoldingsService {
     }
 
     async fn provides(&self, request: Request<ProvidesCall>) -> Result<Response<ProvidesReply>, Status> {
-        let cid = optional_cid(&request.into_inner().cid)?;
-        let found = match cid {
-            Some(cid) => self.0.node.get_block_local(&cid).await.map_err(ConnectorError::from)?.is_some(),
+        let ProvidesCall { cid, needs_pin } = request.into_inner();
+        let found = match optional_cid(&cid)? {
+            Some(cid) => has_block(&self.0, &cid, needs_pin).await?,
             None => false,
         };
         let id = self.0.node.id().await.map_err(ConnectorError::from)?;
         let gateways = self.0.gateway_addresses.clone();
         Ok(Response::new(ProvidesReply { found, ipfs_id: id.peer_id.to_bytes(), gateways }))
     }
+}
+
+async fn has_block(shared: &Shared, cid: &Cid, needs_pin: bool) -> Result<bool, ConnectorError> {
+    if needs_pin && shared.node.pin_state(cid).await? == PinState::NotPinned {
+        return Ok(false);
+    }
+    Ok(shared.node.get_block_local(cid).await?.is_some())
 }
 
 fn check_count(items: usize) -> Result<(), ConnectorError> {

@@ -105,6 +105,45 @@ async fn an_older_copy_of_the_disk_does_not_pass_for_the_disk_with_the_only_copi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn after_the_grace_period_only_a_disk_with_all_only_copies_passes() {
+    let cluster = crate::repin::start(3, crate::repin::settings("3s")).await;
+    let first = &cluster.peer(0).folder;
+    let old_id = cluster.peer(2).peer_id.to_string();
+    // These are more pins than a refusal names.
+    let mut cids = Vec::new();
+    for piece in 1..=20 {
+        cids.push(upload_to(&cluster, &[2], piece).await);
+    }
+    eventually("the record of the copies", || async {
+        let export = progress(ctl_prints(first, &["state", "export"]).await);
+        (export.matches("\"stored\":true").count() == cids.len()).then_some(())
+    })
+    .await;
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+    cluster.peer(2).stop().await;
+    let true_disk = Machine::new();
+    copy_folder(&cluster.peer(2).folder.join("ipfs"), &true_disk.folder);
+    assert!(stored::damage(cluster.peer(2), 20, stored::Damage::Delete));
+    let disk = Machine::new();
+    copy_folder(&cluster.peer(2).folder.join("ipfs"), &disk.folder);
+    eventually("the repair", || async {
+        (!progress(super::ctl(first, &["pin", "ls"]).await.1).contains(&old_id)).then_some(())
+    })
+    .await;
+
+    let new = Machine::init(&["--join", &invitation, "--data", disk.folder.to_str().unwrap()]).await;
+    let running = new.start();
+    wait_for_text(&new.folder, &["health", "ready"], "the only copy of 20 pins").await;
+    stop(running).await;
+
+    std::fs::remove_dir_all(&disk.folder).unwrap();
+    copy_folder(&true_disk.folder, &disk.folder);
+    let _running = new.start();
+    wait_until_ready(&new.folder).await;
+    eventually("the content", || cat(&cluster, 0, &cids[19])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn removed_pins_that_come_back_with_a_snapshot_of_the_data_disk_wait_for_approval() {
     let cluster = start(1).await;
     let peer = cluster.peer(0);
