@@ -125,7 +125,7 @@ pub fn belongs_to(item: &Item, user: Option<&str>) -> bool {
 fn has_recursive_request(pin: &Pin, user: &str) -> bool {
     // The list of owners may leave out requests that were made without a login.
     if user.is_empty() {
-        return Requests::of(pin).of_user(user).next().is_some();
+        return Requests::of(pin).of_user(user).any(|request| !request.is_direct());
     }
     pin.owners.iter().filter(|owner| payer(owner) == user).any(|owner| {
         let own = pin.owner_options.iter().find(|request| !request.for_objects && request.user == *owner);
@@ -142,4 +142,28 @@ async fn select(tracker: &Tracker, pins: Vec<Cid>, is_wanted: impl Fn(&Item) -> 
         selected.extend(wanted.map(|(pin, _)| *pin));
     }
     Ok(selected)
+}
+
+#[cfg(test)]
+mod tests {
+    use pinfold_common::model::request::{Owner, Request};
+
+    use super::*;
+
+    fn pin(requests: &[(&str, PinMode)]) -> Pin {
+        let request = |(user, mode): &(&str, PinMode)| {
+            Request::of_pin(&Pin { max_depth: mode.depth(), ..Pin::default() }, Owner::of(user))
+        };
+        let mut pin = Pin::default();
+        Requests(requests.iter().map(request).collect()).apply_to(&mut pin);
+        pin
+    }
+
+    #[test]
+    fn a_direct_request_does_not_count_because_another_user_has_a_recursive_request() {
+        for user in ["", "ann"] {
+            assert!(!has_recursive_request(&pin(&[(user, PinMode::Direct), ("bob", PinMode::Recursive)]), user));
+            assert!(has_recursive_request(&pin(&[(user, PinMode::Recursive), ("bob", PinMode::Direct)]), user));
+        }
+    }
 }
