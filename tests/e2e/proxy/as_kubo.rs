@@ -221,6 +221,27 @@ async fn a_restore_does_not_leave_the_keys_of_a_removed_user_to_a_namesake() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_does_not_give_keys_to_a_namesake_who_is_there_already() {
+    let cluster = with_tenants().await;
+    let bob = Rpc(&cluster, BOB);
+    let id = bob.ok("key/gen?arg=blog").await.json()["Id"].as_str().unwrap().to_owned();
+    let folder = tempfile::tempdir().unwrap();
+    let target = folder.path().to_str().unwrap();
+    let restore = ["--basic-auth=ann:ann-password", "backup", "restore", target, "--add-users"];
+    as_ann(&cluster, 0, &["backup", "push", "--with-keys", target], "").await;
+    bob.ok("key/rm?arg=blog").await;
+    cluster.run_ctl(0, &restore).await;
+    assert!(bob.ok("key/list").await.text().contains(&id), "the owner gets the key back");
+
+    bob.ok("key/rm?arg=blog").await;
+    as_ann(&cluster, 0, &["user", "rm", "bob"], "").await;
+    as_ann(&cluster, 0, &["user", "add", "--role=tenant", "bob"], "bob-password").await;
+    let (_, _, notes) = cluster.run_ctl(0, &restore).await;
+    assert!(!bob.ok("key/list").await.text().contains(&id));
+    assert!(notes.contains("`ctl name set blog --give-back`"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_cannot_purge_content_that_was_kept_before_the_first_user() {
     let without_users = start(Vec::new()).await;
     let kept = Rpc(&without_users, ANN).add("pin=false", 1, 1000).await.unwrap();

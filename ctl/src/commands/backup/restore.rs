@@ -159,8 +159,10 @@ pub async fn run(
     if !is_chosen {
         // A name would pin its versions without their content.
         if restore.refused == 0 {
-            names.orphan_names_of(&users::left_out(client, &snapshot.accounts, add_users.as_deref()).await?);
+            let left_out = users::left_out(client, &snapshot.accounts, add_users.as_deref()).await?;
+            names.orphan_names_of(&left_out);
             names.restore(client, restore.is_incomplete()).await?;
+            users::note_orphans(client, &left_out).await?;
         } else if !names.are_all_there() {
             output::note("the names come back when all pins are restored");
         }

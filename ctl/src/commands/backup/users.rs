@@ -2,7 +2,7 @@
 
 use pinfold_common::Code;
 use pinfold_proto::api::{ListNamesRequest, ListUsersRequest, RestoreRecordsRequest};
-use pinfold_proto::types::{Accounts, Name, User};
+use pinfold_proto::types::{Accounts, Name, Role, User};
 
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, count};
@@ -50,19 +50,38 @@ pub async fn restore(client: &Client, saved: Accounts, wanted: Option<&[String]>
     add(client, missing).await
 }
 
-/// Returns the users of the backup that the cluster will still lack after [`restore`].
+/// Returns the users of the backup that the cluster will still lack after [`restore`]. An account that was created anew
+/// under the same name may belong to another person. That does not matter for administrators, who can use all keys.
 pub async fn left_out(client: &Client, saved: &Accounts, wanted: Option<&[String]>) -> Outcome<Vec<User>> {
     if saved.users.is_empty() {
         return Ok(Vec::new());
     }
     let present = client.accounts().list_users(ListUsersRequest {}).await?.into_inner().users;
-    let are_all_restored = present.is_empty() || wanted.is_some_and(<[String]>::is_empty);
-    if are_all_restored {
-        return Ok(Vec::new());
+    let is_added = |user: &User| wanted.is_some_and(|names| names.is_empty() || names.contains(&user.name));
+    let is_left_out = |user: &&User| match present.iter().find(|other| other.name == user.name) {
+        Some(namesake) => namesake.created != user.created && namesake.role() != Role::Admin,
+        None => !present.is_empty() && !is_added(user),
+    };
+    Ok(saved.users.iter().filter(is_left_out).cloned().collect())
+}
+
+/// Prints the command that hands over each orphaned name, if the cluster has a user with the name of its former owner.
+pub async fn note_orphans(client: &Client, saved: &[User]) -> Outcome {
+    if saved.is_empty() {
+        return Ok(());
     }
-    let is_present = |name: &String| present.iter().any(|user| user.name == *name);
-    let is_added = |name: &String| wanted.unwrap_or_default().contains(name);
-    Ok(saved.users.iter().filter(|user| !is_present(&user.name) && !is_added(&user.name)).cloned().collect())
+    let missing = missing(client, saved).await?;
+    let is_present =
+        |name: &str| saved.iter().any(|user| user.name == name) && missing.iter().all(|user| user.name != name);
+    for name in client.names().list(ListNamesRequest {}).await?.into_inner().names {
+        if name.orphaned && is_present(&name.owner) {
+            let Name { name: label, owner, .. } = name;
+            output::note(format_args!(
+                "{owner} cannot publish {label} or use its key until you run `ctl name set {label} --give-back`"
+            ));
+        }
+    }
+    Ok(())
 }
 
 async fn add(client: &Client, users: Vec<User>) -> Outcome<usize> {
@@ -72,14 +91,7 @@ async fn add(client: &Client, users: Vec<User>) -> Outcome<usize> {
         return Err(Failure::local("restoring", "this peer cannot add the users of a backup; upgrade it"));
     }
     output::note(format_args!("added {} with their passwords, but without their tokens", count(users.len(), "user")));
-    for name in client.names().list(ListNamesRequest {}).await?.into_inner().names {
-        if name.orphaned && users.iter().any(|user| user.name == name.owner) {
-            let Name { name: label, owner, .. } = name;
-            output::note(format_args!(
-                "{owner} cannot publish {label} or use its key until you run `ctl name set {label} --give-back`"
-            ));
-        }
-    }
+    note_orphans(client, &users).await?;
     Ok(users.len())
 }
 
