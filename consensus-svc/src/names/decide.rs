@@ -100,7 +100,9 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
             if names::is_preview_label(label) {
                 return Err(Error::invalid(format!("the name {label} is reserved for previews")));
             }
-            settings::new_name(label, name_of(context.requester), context.new_key)
+            let mut name = settings::new_name(label, name_of(context.requester), context.new_key)?;
+            settings::avoid_taken_key_name(&mut name, context.names);
+            Ok(name)
         }
     }
 }

@@ -55,7 +55,10 @@ pub fn configure(
     }
 
     // Only administrators can change an orphan.
-    name.orphaned &= !request.give_back;
+    if name.orphaned && request.give_back {
+        name.orphaned = false;
+        avoid_taken_key_name(name, others);
+    }
     set_source(name, request)?;
     name.keep = request.keep.unwrap_or(name.keep);
     name.site = request.site.unwrap_or(name.site);
@@ -112,6 +115,19 @@ fn set_key_name(name: &mut Name, key_name: &str, all: &Names) -> Result<()> {
     }
     name.key_name = if key_name == name.name { String::new() } else { key_name.to_owned() };
     Ok(())
+}
+
+/// For a key that is new, or comes back to its owner. If another key of the owner has its key name, it goes by its label
+/// instead, or by its label with a number.
+pub fn avoid_taken_key_name(name: &mut Name, all: &Names) {
+    if is_key_name_taken(name, key::name_of(name), all) {
+        name.key_name.clear();
+    }
+    let mut number = 1;
+    while is_key_name_taken(name, key::name_of(name), all) {
+        number += 1;
+        name.key_name = format!("{}-{number}", name.name);
+    }
 }
 
 fn is_key_name_taken(name: &Name, key_name: &str, all: &Names) -> bool {
@@ -258,10 +274,7 @@ pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
         records: Vec::new(),
         ..saved.clone()
     };
-    // The owner has made a new key with this name since the backup. The old key comes back under its label.
-    if is_key_name_taken(&name, &name.key_name, others) {
-        name.key_name.clear();
-    }
+    avoid_taken_key_name(&mut name, others);
     if name.encoded_len() > MAX_SAVED_BYTES || name.owner.len() > MAX_USER_BYTES || name.owner.contains(':') {
         return Err(Error::invalid(format!("the name {} is too large, or has an invalid owner", name.name)));
     }

@@ -318,6 +318,25 @@ fn a_restored_key_does_not_take_the_name_of_a_newer_key() {
 }
 
 #[test]
+fn a_key_gets_a_number_if_another_key_goes_by_its_label() {
+    let key = |label: &str, key_name: &str| Name {
+        name: label.to_owned(),
+        key_name: key_name.to_owned(),
+        ..World::default().publish(1, None).unwrap()
+    };
+    let mut world = World::default();
+    world.store(key("next", "blog"));
+    assert_eq!(world.change(Change::Restore(key("blog", ""))).unwrap().key_name, "blog-2");
+
+    world.store(Name { orphaned: true, ..key("blog", "") });
+    let request = ConfigureName { name: "blog".to_owned(), give_back: true, ..ConfigureName::default() };
+    assert_eq!(world.change(Change::Configure(request)).unwrap().key_name, "blog-2");
+
+    world.names.remove("blog");
+    assert_eq!(world.publish(1, None).unwrap().key_name, "blog-2");
+}
+
+#[test]
 fn a_name_without_a_key_gets_its_own_from_a_backup() {
     let saved = World::default().publish(1, None).unwrap();
     let mut world = World::default();
