@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use ctl::local::ports::Ports;
 use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::security::identity::Identity;
-use pinfold_test_support::wait::eventually;
+use pinfold_test_support::wait::{Wait, eventually};
 use pinfold_tests::cluster::TIMEOUT;
 use pinfold_tests::rest::Rest;
 use rustix::process::{Pid, Signal, kill_process};
@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 const PROGRAM: &str = "ipfs-cluster-service";
+/// The line that a peer logs when it has finished starting.
+const READY: &str = "IPFS Cluster is READY";
 
 /// The configuration and data of an IPFS Cluster peer, which may be running or stopped.
 pub struct Original {
@@ -21,7 +23,10 @@ pub struct Original {
 }
 
 /// A running IPFS Cluster peer. Dropping the value kills its process.
-pub struct Running(Child);
+pub struct Running {
+    process: Child,
+    log: PathBuf,
+}
 
 impl Original {
     /// Creates a peer that uses the IPFS node at `node`.
@@ -59,16 +64,19 @@ impl Original {
         Rest::new(&format!("127.0.0.1:{}", self.ports.gateway))
     }
 
-    /// Starts the peer, and waits until its API responds.
+    /// Starts the peer, and waits until it is ready. Its API responds earlier, but IPFS Cluster 1.1.6 can deadlock if it
+    /// is stopped before it is ready.
     pub async fn start(&self, bootstrap: Option<&str>) -> Running {
-        let log = std::fs::File::options().create(true).append(true).open(log_of(&self.folder)).unwrap();
+        let log = std::fs::File::create(log_of(&self.folder)).unwrap();
         let mut daemon = Command::new(PROGRAM);
         daemon.arg("--config").arg(&self.folder).arg("daemon").kill_on_drop(true);
         daemon.stdout(log.try_clone().unwrap()).stderr(log);
         if let Some(member) = bootstrap {
             daemon.args(["--bootstrap", member]);
         }
-        let running = Running(daemon.spawn().unwrap());
+        let running = Running { process: daemon.spawn().unwrap(), log: log_of(&self.folder) };
+        let ready = Wait::new("IPFS Cluster is ready").until(|| async { running.output().contains(READY) }).await;
+        ready.unwrap_or_else(|failure| panic!("{failure}\n{}", running.output()));
         eventually("IPFS Cluster answers", || async { self.rest().send("GET /id").await.ok() }).await;
         running
     }
@@ -81,15 +89,19 @@ fn log_of(folder: &Path) -> PathBuf {
 }
 
 impl Running {
+    fn output(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap()).into_owned()
+    }
+
     /// Stops the peer cleanly.
     pub async fn stop(mut self) {
-        let pid = Pid::from_raw(self.0.id().unwrap().try_into().unwrap()).unwrap();
+        let pid = Pid::from_raw(self.process.id().unwrap().try_into().unwrap()).unwrap();
         kill_process(pid, Signal::TERM).unwrap();
-        let ended = tokio::time::timeout(TIMEOUT, self.0.wait()).await;
-        ended.expect("IPFS Cluster stops in time").unwrap();
+        let ended = tokio::time::timeout(TIMEOUT, self.process.wait()).await;
+        ended.unwrap_or_else(|_| panic!("IPFS Cluster does not stop:\n{}", self.output())).unwrap();
     }
 
     pub async fn kill(mut self) {
-        self.0.kill().await.unwrap();
+        self.process.kill().await.unwrap();
     }
 }

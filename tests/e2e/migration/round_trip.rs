@@ -118,8 +118,8 @@ async fn migrate_and_go_back(consensus: &str) {
     migrates(&second.folder, &["--undo".to_owned(), "--join".to_owned(), first.address()]).await;
     let joined = second.start(Some(&first.address())).await;
     until_pinset(&second.rest(), &[&kept, &new]).await;
-    back.stop().await;
-    joined.stop().await;
+    back.kill().await;
+    joined.kill().await;
 }
 
 // guarantees: I9
