@@ -18,8 +18,8 @@ pub fn unreachable(message: &str) -> String {
 
 pub fn refused(error: &Error) -> String {
     let text = sentence(&error.message.replace(SEE_LOGS, ""));
-    // Many messages name a command or an option themselves.
-    let has_next_step = text.contains('`') || text.contains(" --");
+    // Many messages name a command or an option themselves, or say when to try again.
+    let has_next_step = text.contains('`') || text.contains(" --") || text.ends_with("; try again later.");
     match next_step(error) {
         Some(next) if !has_next_step => format!("{text}\n{next}"),
         Some(_) | None => text,
@@ -64,6 +64,8 @@ mod tests {
         assert!(refused(&full).starts_with("Error: no room.\nRemove pins or add space."));
         let explained = Error::unavailable("no leader; run `ctl doctor`");
         assert_eq!(refused(&explained), "Error: no leader; run `ctl doctor`.");
+        let locked_out = Error::new(Code::Exhausted, "too many wrong passwords; try again later");
+        assert_eq!(refused(&locked_out), "Error: too many wrong passwords; try again later.");
         let text = unreachable("connect to 127.0.0.1:9094: Connection refused");
         assert!(text.starts_with("Error: cannot connect to 127.0.0.1:9094") && text.contains("`ctl up`"), "{text}");
     }
