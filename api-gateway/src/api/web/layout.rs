@@ -172,6 +172,9 @@ pub fn problem(error: &Error) -> Markup {
     };
     let advice = match error.code {
         Code::OutcomeUnknown => "The change may still take effect. Before you try again, check whether it did.",
+        Code::Unavailable | Code::UnknownMember | Code::Exhausted if error.message.contains("try again") => {
+            "Nothing was changed."
+        }
         Code::Unavailable | Code::UnknownMember | Code::Exhausted => "Nothing was changed. Try again in a moment.",
         Code::InvalidArgument | Code::Rejected | Code::NotEnoughPeers => {
             "To correct your input, go back in the browser."
@@ -229,4 +232,18 @@ pub fn login(form_token: &str, next: &str, error: Option<&str>) -> Markup {
             }
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_says_only_once_to_try_again() {
+        for message in ["the peer is starting", "the peer is starting; try again"] {
+            let page = problem(&Error::unavailable(message)).into_string();
+            assert_eq!(page.to_lowercase().matches("try again").count(), 1, "{page}");
+            assert!(page.contains("Nothing was changed."), "{page}");
+        }
+    }
 }
