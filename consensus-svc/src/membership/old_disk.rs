@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::pin::PinMode;
 use pinfold_common::rpc::channel::{Channels, call};
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Cid, Result};
@@ -39,10 +40,12 @@ pub async fn is_here(config: &Config, channels: &Channels, member: &KnownPeer, r
     loop {
         let asking = membership.only_copies(OnlyCopiesCall { node_id: replaces, after });
         let reply = call("ask for the only copies of the replaced peer", ASK_DEADLINE, asking).await?;
-        found += reply.cids.len();
-        if let Some(missing) = first_missing(config, channels, reply.cids).await? {
-            tracing::info!(%missing, "the data folder lacks a pin that only the replaced peer had");
-            return Ok(false);
+        for (cids, mode) in [(reply.cids, PinMode::Recursive), (reply.direct_cids, PinMode::Direct)] {
+            found += cids.len();
+            if let Some(missing) = first_missing(config, channels, cids, mode).await? {
+                tracing::info!(%missing, "the data folder lacks a pin that only the replaced peer had");
+                return Ok(false);
+            }
         }
         if reply.next.is_empty() {
             return Ok(found > 0);
@@ -52,12 +55,13 @@ pub async fn is_here(config: &Config, channels: &Channels, member: &KnownPeer, r
     }
 }
 
-async fn first_missing(config: &Config, channels: &Channels, cids: Vec<Vec<u8>>) -> Result<Option<Cid>> {
+async fn first_missing(config: &Config, channels: &Channels, cids: Vec<Vec<u8>>, mode: PinMode) -> Result<Option<Cid>> {
     let own = HoldingsClient::new(channels.to(ServiceKind::Connector, &channels.own(), &config.own_connector));
+    let needs_recursive_pin = mode == PinMode::Recursive;
     let look_up = |cid: Vec<u8>| {
         let mut own = own.clone();
         async move {
-            let asking = own.provides(ProvidesCall { cid: cid.clone(), needs_pin: true });
+            let asking = own.provides(ProvidesCall { cid: cid.clone(), needs_pin: true, needs_recursive_pin });
             let reply = call("look for the old content on this peer", ASK_DEADLINE, asking).await;
             reply.map(|reply| (cid, reply.found))
         }

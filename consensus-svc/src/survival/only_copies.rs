@@ -1,9 +1,12 @@
 //! Counts and lists the pins that are lost if a member that does not answer never returns.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use futures::future::join_all;
+use pinfold_common::model::requests::is_direct;
 use pinfold_common::{Error, Result};
+use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::connector::incomplete_copy::State as CopyState;
 use pinfold_proto::consensus::OnlyCopiesReply;
 use pinfold_proto::ids::{CidBytes, PeerBytes};
@@ -12,16 +15,31 @@ use pinfold_proto::types::{Outage, Pin};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::outages::{IncompletePin, Situation};
+use super::outages::{IncompletePin, Member, Situation};
 use super::{PAGE, ask_members, census, incomplete_pins, without};
 use crate::cluster::{Cluster, unreadable};
+use crate::holdings::{self, Proof};
 
 /// A reply ends after this time, or when it has this number of CIDs.
 const REPLY_TIME: Duration = Duration::from_secs(3);
 const REPLY_CIDS: usize = 20_000;
 
 pub async fn count(cluster: &Cluster, peer_id: &PeerBytes) -> Result<Outage> {
-    Ok(Loss::of(cluster, peer_id).await?.outage)
+    let mut loss = Loss::of(cluster, peer_id).await?;
+    // The outage includes the pins that were moving to this peer. Those that are not reached in time stay in the count.
+    let deadline = Instant::now() + REPLY_TIME;
+    let mut after = 0;
+    while loss.outage.unreadable_pins > 0 && Instant::now() < deadline {
+        let page = cluster.state.allocated_to(peer_id, after, PAGE).await.map_err(unreadable)?;
+        let Some(last) = page.last() else { break };
+        after = last.row;
+        let pins = page.into_iter().map(|held| held.pin);
+        let counted: Vec<Pin> = pins.filter(|pin| pin.revision <= loss.index && loss.includes(pin)).collect();
+        let held = loss.held_by_former_holders(cluster, &counted).await;
+        loss.outage.unreadable_pins = loss.outage.unreadable_pins.saturating_sub(held.len() as u64);
+        loss.outage.unreadable_cids.retain(|cid| !held.contains(CidBytes::of(cid)));
+    }
+    Ok(loss.outage)
 }
 
 /// Lists the pins after a CID, in CID order. Leaves out pins that were never fetched, because no disk has their content.
@@ -31,18 +49,26 @@ pub async fn list(cluster: &Cluster, peer_id: &PeerBytes, after: Vec<u8>) -> Res
         return Ok(OnlyCopiesReply::default());
     }
     let deadline = Instant::now() + REPLY_TIME;
-    let mut reply = OnlyCopiesReply { cids: Vec::new(), next: after };
+    let mut reply = OnlyCopiesReply { next: after, ..OnlyCopiesReply::default() };
     loop {
         let chunk = cluster.state.list(&reply.next, PAGE, &[]).await.map_err(unreadable)?;
+        let mut pins = Vec::new();
         for bytes in chunk.pins {
             let pin = Pin::decode(bytes).map_err(|error| Error::internal(format!("list the only copies: {error}")))?;
-            let cid = pin.cid.clone();
-            if pin.stored && loss.includes(pin) {
-                reply.cids.push(cid);
+            if pin.stored && loss.includes(&pin) {
+                pins.push(pin);
             }
         }
+        let held = loss.held_by_former_holders(cluster, &pins).await;
+        for pin in pins.into_iter().filter(|pin| !held.contains(pin.cid())) {
+            let list = if is_direct(pin.max_depth) { &mut reply.direct_cids } else { &mut reply.cids };
+            list.push(pin.cid);
+        }
         reply.next = chunk.next.unwrap_or_default();
-        if reply.next.is_empty() || reply.cids.len() >= REPLY_CIDS || Instant::now() >= deadline {
+        if reply.next.is_empty()
+            || reply.cids.len() + reply.direct_cids.len() >= REPLY_CIDS
+            || Instant::now() >= deadline
+        {
             return Ok(reply);
         }
     }
@@ -79,12 +105,34 @@ impl Loss {
         computing.await.map_err(|error| Error::internal(format!("count the only copies: {error}")))
     }
 
-    fn includes(&self, pin: Pin) -> bool {
+    fn includes(&self, pin: &Pin) -> bool {
         // A repair has moved the pin since the reports, so its new holder has confirmed nothing.
         if pin.revision > self.index && pin.leaving().contains(&self.peer_id) {
             return true;
         }
         let reports = self.reports.get(pin.cid()).cloned().unwrap_or_default();
-        self.situation.is_only_on(&IncompletePin { pin, reports }, self.position)
+        self.situation.is_only_on(&IncompletePin { pin: pin.clone(), reports }, self.position)
+    }
+
+    /// Returns the pins of which a former holder, other than the lost member, confirms a complete copy.
+    async fn held_by_former_holders(&self, cluster: &Cluster, pins: &[Pin]) -> HashSet<CidBytes> {
+        let peers = &cluster.state.facts().peers;
+        let ask = async |peer: &PeerBytes| {
+            let about: Vec<&Pin> = pins.iter().filter(|pin| pin.leaving().contains(peer)).collect();
+            if about.is_empty() {
+                return Vec::new();
+            }
+            // A peer that does not answer has confirmed nothing.
+            let answers = holdings::ask(cluster, peers, peer, &about, Proof::Pinned).await.unwrap_or_default();
+            let held = about.into_iter().zip(answers).filter(|(_, answer)| *answer == Answer::Held);
+            held.map(|(pin, _)| pin.cid().clone()).collect()
+        };
+        let mut questions = Vec::new();
+        for Member { placed, .. } in self.situation.members() {
+            if placed.serves && *placed.peer_id() != self.peer_id {
+                questions.push(ask(placed.peer_id()));
+            }
+        }
+        join_all(questions).await.into_iter().flatten().collect()
     }
 }

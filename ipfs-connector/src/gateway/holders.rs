@@ -58,7 +58,8 @@ impl Holders {
 
     async fn ask_one(&self, peer: &PeerInfo, own_host: &str, cid: Option<&Cid>) -> Result<Neighbour> {
         let channel = self.channels.to(ServiceKind::Connector, &peer.peer_id, &peer.addresses.connector);
-        let request = traced(ProvidesCall { cid: cid.map(Cid::to_bytes).unwrap_or_default(), needs_pin: false });
+        let cid = cid.map(Cid::to_bytes).unwrap_or_default();
+        let request = traced(ProvidesCall { cid, ..ProvidesCall::default() });
         let reply = call("find a holder", PEER_DEADLINE, HoldingsClient::new(channel).provides(request)).await?;
         let is_same_machine = host_of(peer) == own_host;
         // Ignore the loopback addresses of other machines, which would lead to the wrong gateway.

@@ -21,7 +21,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
-use crate::node::PinState;
 use crate::tracker::holdings::PARALLEL;
 use crate::{remainders, single_blocks};
 
@@ -133,9 +132,11 @@ impl Holdings for HoldingsService {
     }
 
     async fn provides(&self, request: Request<ProvidesCall>) -> Result<Response<ProvidesReply>, Status> {
-        let ProvidesCall { cid, needs_pin } = request.into_inner();
+        let ProvidesCall { cid, needs_pin, needs_recursive_pin } = request.into_inner();
+        let needed_pin =
+            if needs_recursive_pin { Some(PinMode::Recursive) } else { needs_pin.then_some(PinMode::Direct) };
         let found = match optional_cid(&cid)? {
-            Some(cid) => has_block(&self.0, &cid, needs_pin).await?,
+            Some(cid) => has_block(&self.0, &cid, needed_pin).await?,
             None => false,
         };
         let id = self.0.node.id().await.map_err(ConnectorError::from)?;
@@ -144,8 +145,10 @@ impl Holdings for HoldingsService {
     }
 }
 
-async fn has_block(shared: &Shared, cid: &Cid, needs_pin: bool) -> Result<bool, ConnectorError> {
-    if needs_pin && shared.node.pin_state(cid).await? == PinState::NotPinned {
+async fn has_block(shared: &Shared, cid: &Cid, needed_pin: Option<PinMode>) -> Result<bool, ConnectorError> {
+    if let Some(mode) = needed_pin
+        && !shared.node.pin_state(cid).await?.covers(mode)
+    {
         return Ok(false);
     }
     Ok(shared.node.get_block_local(cid).await?.is_some())

@@ -1,6 +1,7 @@
 //! A new machine takes the place of a dead one.
 
 use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::{content, stored};
 
 use super::{
@@ -102,6 +103,63 @@ async fn an_older_copy_of_the_disk_does_not_pass_for_the_disk_with_the_only_copi
     let new = Machine::init(&["--join", &invitation, "--data", disk.folder.to_str().unwrap()]).await;
     let _running = new.start();
     wait_for_text(&new.folder, &["health", "ready"], "the only copy of 2 pins").await;
+}
+
+/// Leaves a direct pin of a piece on the third peer.
+async fn pin_directly_on_third_peer(cluster: &TestCluster, piece: u64) {
+    let first = &cluster.peer(0).folder;
+    let cid = upload_to(cluster, &[2], piece).await;
+    ctl_prints(first, &["pin", "rm", "--wait", &cid]).await;
+    ctl_prints(first, &["pin", "add", "--wait", "--mode", "direct", "-r", "1", "--allocations", "peer2", &cid]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_with_a_direct_pin_does_not_pass_for_the_disk_with_the_recursive_pin() {
+    let cluster = start(3).await;
+    pin_directly_on_third_peer(&cluster, 1).await;
+    cluster.peer(2).stop().await;
+    let disk = Machine::new();
+    copy_folder(&cluster.peer(2).folder.join("ipfs"), &disk.folder);
+    cluster.peer(2).resume().await;
+    wait_until_ready(&cluster.peer(2).folder).await;
+    upload_to(&cluster, &[2], 1).await;
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+    cluster.peer(2).stop().await;
+
+    let new = Machine::init(&["--join", &invitation, "--data", disk.folder.to_str().unwrap()]).await;
+    let _running = new.start();
+    wait_for_text(&new.folder, &["health", "ready"], "the only copy of 1 pin").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_that_was_moving_to_the_dead_peer_is_not_one_of_its_only_copies() {
+    let cluster = start(3).await;
+    let first = &cluster.peer(0).folder;
+    upload_to(&cluster, &[2], 1).await;
+    pin_directly_on_third_peer(&cluster, 2).await;
+    let moving = upload_to(&cluster, &[0], 3).await;
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+    // The move cannot finish, because the two peers never run at the same time.
+    cluster.peer(0).kill().await;
+    cluster.leader(&[1, 2]).await;
+    cluster.ctl_prints(1, &["pin", "move", "--no-status", "--to", "peer2", &moving]).await;
+    cluster.peer(2).kill().await;
+    cluster.peer(0).resume().await;
+    wait_until_ready(first).await;
+    let old_id = cluster.peer(2).peer_id.to_string();
+    assert!(ctl_prints(first, &["pin", "ls", &moving]).await.contains(&old_id));
+
+    let disk = Machine::new();
+    let new = Machine::init(&["--join", &invitation, "--data", disk.folder.to_str().unwrap()]).await;
+    let running = new.start();
+    wait_for_text(&new.folder, &["health", "ready"], "the only copy of 2 pins").await;
+    stop(running).await;
+
+    std::fs::remove_dir_all(&disk.folder).unwrap();
+    copy_folder(&cluster.peer(2).folder.join("ipfs"), &disk.folder);
+    let _running = new.start();
+    wait_until_ready(&new.folder).await;
+    wait_until_pinned(&cluster, &moving, &new.id()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
