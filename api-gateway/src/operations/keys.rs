@@ -1,6 +1,8 @@
 //! The names of the cluster as the keys of Kubo's API. A key whose name cannot be a host belongs to a name with a random
 //! label. The errors have the texts of Kubo, because clients compare them.
 
+use std::collections::HashSet;
+
 use pinfold_common::ids::{cid_from_bytes, shorten};
 use pinfold_common::model::names::{self, key};
 use pinfold_common::model::pin::{PinOptions, PinRequest};
@@ -41,7 +43,9 @@ impl Operations {
             };
             Key { title: title.to_owned(), name }
         };
-        Ok(names.into_iter().map(key_of).collect())
+        let mut keys: Vec<Key> = names.into_iter().map(key_of).collect();
+        number_repeated_titles(&mut keys);
+        Ok(keys)
     }
 
     async fn find_key(&self, user: &User, title: &str) -> Result<Option<Name>> {
@@ -161,5 +165,23 @@ impl Operations {
         let requester =
             Some(Requester { user: owner.to_owned(), ..Requester::default() }).filter(|_| !owner.is_empty());
         self.pin(user, PinRequest { options, kept, requester, ..PinRequest::new(cid) }, Vec::new()).await.map(drop)
+    }
+}
+
+/// The cluster keeps key names unique only for each owner, but a user may also see keys without an owner, and those of
+/// other users. The first key keeps its title.
+fn number_repeated_titles(keys: &mut [Key]) {
+    let mut taken: HashSet<String> = keys.iter().map(|key| key.title.clone()).collect();
+    let mut seen = HashSet::new();
+    for key in keys {
+        if seen.insert(key.title.clone()) {
+            continue;
+        }
+        let title = key.title.clone();
+        let mut number = 1;
+        while !taken.insert(key.title.clone()) {
+            number += 1;
+            key.title = format!("{title}-{number}");
+        }
     }
 }

@@ -242,6 +242,21 @@ async fn a_restore_does_not_give_keys_to_a_namesake_who_is_there_already() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_key_list_has_each_key_name_once() {
+    let cluster = with_tenants().await;
+    let ann = Rpc(&cluster, ANN);
+    let own = ann.ok("key/gen?arg=Key_A").await.json()["Id"].clone();
+    ann.ok("key/rename?arg=Key_A&arg=blog").await;
+    // The list of an administrator also has the keys of other users.
+    let of_bob = Rpc(&cluster, BOB).ok("key/gen?arg=blog").await.json()["Id"].clone();
+
+    let list = ann.ok("key/list").await.json();
+    let name_of = |id| list["Keys"].as_array().unwrap().iter().find(|key| key["Id"] == id).unwrap()["Name"].clone();
+    assert_eq!([name_of(own), name_of(of_bob.clone())], ["blog", "blog-2"]);
+    assert_eq!(ann.ok("key/rm?arg=blog-2").await.json()["Keys"][0]["Id"], of_bob);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_cannot_purge_content_that_was_kept_before_the_first_user() {
     let without_users = start(Vec::new()).await;
     let kept = Rpc(&without_users, ANN).add("pin=false", 1, 1000).await.unwrap();
