@@ -242,6 +242,34 @@ async fn a_restore_does_not_give_keys_to_a_namesake_who_is_there_already() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_gives_pins_to_a_new_tenant_with_the_name_of_their_owner_only_on_request() {
+    let cluster = with_tenants().await;
+    let bob = Rpc(&cluster, BOB);
+    let cid = bob.add("", 1, 1000).await.unwrap();
+    let of_eve = Rpc(&cluster, EVE).add("", 2, 1000).await.unwrap();
+    let id = bob.ok("key/gen?arg=blog").await.json()["Id"].as_str().unwrap().to_owned();
+    let folder = tempfile::tempdir().unwrap();
+    let target = folder.path().to_str().unwrap();
+    as_ann(&cluster, 0, &["backup", "push", "--with-keys", target], "").await;
+    bob.ok("key/rm?arg=blog").await;
+    bob.ok(&format!("pin/rm?arg={cid}")).await;
+    as_ann(&cluster, 0, &["user", "rm", "bob"], "").await;
+    as_ann(&cluster, 0, &["user", "add", "--role=tenant", "bob"], "bob-password").await;
+
+    for chosen in [&[][..], &[cid.as_str()]] {
+        let restore = [&["--basic-auth=ann:ann-password", "backup", "restore", target], chosen].concat();
+        let (code, _, notes) = cluster.run_ctl(0, &restore).await;
+        assert!(!bob.ok("pin/ls").await.text().contains(&cid));
+        assert!(code != 0 && notes.contains("--give-back=bob"), "{notes}");
+    }
+    as_ann(&cluster, 0, &["backup", "restore", target, &of_eve], "").await;
+
+    as_ann(&cluster, 0, &["backup", "restore", target, "--give-back=bob"], "").await;
+    assert!(bob.ok("pin/ls").await.text().contains(&cid));
+    assert!(bob.ok("key/list").await.text().contains(&id));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_key_list_has_each_key_name_once() {
     let cluster = with_tenants().await;
     let ann = Rpc(&cluster, ANN);

@@ -136,6 +136,10 @@ pub struct BackupRestore {
     /// those named after an equals sign. A cluster without users gets all of them, with their tokens
     #[arg(long, value_name = "USER,…", num_args = 0.., require_equals = true, value_delimiter = ',', conflicts_with = "to")]
     pub add_users: Option<Vec<String>>,
+    /// Confirm that these users, whose accounts were created anew, are the same people as in the backup. They get their
+    /// pins, names and keys back
+    #[arg(long, value_name = "USER,…", value_delimiter = ',', conflicts_with = "to")]
+    pub give_back: Vec<String>,
     /// Do not ask for confirmation. With --to, replace existing files whose content differs
     #[arg(short, long)]
     pub force: bool,
@@ -175,12 +179,14 @@ async fn run_restore(global: &Global, encoding: Encoding, arguments: BackupResto
         && arguments.cids.is_empty()
         && arguments.name.is_none()
         && arguments.add_users.is_none()
+        && arguments.give_back.is_empty()
     {
         return pinset::restore(global, &arguments);
     }
     let choice = Choice { target, name: arguments.name };
     let cids = arguments.cids.into_iter().map(|path| path.root);
-    restore::run(&global.connect().await?, encoding, &choice, cids.collect(), arguments.add_users).await
+    restore::run(&global.connect().await?, encoding, &choice, cids.collect(), arguments.add_users, &arguments.give_back)
+        .await
 }
 
 fn failed(error: Error) -> Failure {

@@ -9,6 +9,7 @@ use indicatif::ProgressBar;
 use ipfs_unixfs::Block;
 use pinfold_backup::{Content, Gaps, Reader, Snapshot};
 use pinfold_common::formats::export::Entry;
+use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::Pin;
 use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_common::time::Timestamp;
@@ -81,6 +82,7 @@ pub async fn run(
     choice: &Choice,
     cids: BTreeSet<Cid>,
     add_users: Option<Vec<String>>,
+    give_back: &[String],
 ) -> Outcome {
     let (target, manifest) = choice.open().await?;
     let mut snapshot = Snapshot::fetch(&target, manifest).await.map_err(failed)?;
@@ -93,6 +95,7 @@ pub async fn run(
     let mut total = 0u64;
     let mut most_copies = 0;
     let mut requested = BTreeSet::new();
+    let mut owners = BTreeSet::new();
     for entry in snapshot.entries().map_err(failed)? {
         match entry.map_err(failed)? {
             Entry::Pin(pin) => {
@@ -100,11 +103,15 @@ pub async fn run(
                 if is_wanted(&pin) {
                     total = total.saturating_add(pin.size_bytes);
                     most_copies = most_copies.max(pin.options.replication_factor_min);
+                    owners.extend(pin.owners.iter().map(|owner| payer(owner).to_owned()));
                 }
             }
             Entry::PinObject(object) => {
                 if let Ok(cid) = Cid::try_from(object.cid.as_slice()) {
                     requested.insert(cid);
+                    if !is_chosen || cids.contains(&cid) {
+                        owners.insert(object.user);
+                    }
                 }
             }
         }
@@ -118,6 +125,7 @@ pub async fn run(
         ));
     }
 
+    users::check_new_tenants(client, &snapshot.accounts, &owners, give_back).await?;
     if !snapshot.knows_its_gaps() {
         output::note(UNKNOWN_GAPS);
     }
@@ -159,7 +167,7 @@ pub async fn run(
     if !is_chosen {
         // A name would pin its versions without their content.
         if restore.refused == 0 {
-            let left_out = users::left_out(client, &snapshot.accounts, add_users.as_deref()).await?;
+            let left_out = users::left_out(client, &snapshot.accounts, add_users.as_deref(), give_back).await?;
             names.orphan_names_of(&left_out);
             names.restore(client, restore.is_incomplete()).await?;
             users::note_orphans(client, &left_out).await?;

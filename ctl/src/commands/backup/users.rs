@@ -1,7 +1,9 @@
 //! Brings back the users of a backup.
 
+use std::collections::BTreeSet;
+
 use pinfold_common::Code;
-use pinfold_proto::api::{ListNamesRequest, ListUsersRequest, RestoreRecordsRequest};
+use pinfold_proto::api::{ListNamesRequest, ListUsersRequest, RestoreRecordsRequest, UserInfo};
 use pinfold_proto::types::{Accounts, Name, Role, User};
 
 use crate::client::{Client, Failure, Outcome};
@@ -16,6 +18,35 @@ pub fn check(saved: &Accounts, wanted: &[String]) -> Outcome {
         Some(name) => Err(Failure::local("restoring", format_args!("the backup has no user {name:?}"))),
         None => Ok(()),
     }
+}
+
+/// Fails if pins of the backup would go to a tenant whose account is not the one in the backup, because that tenant may
+/// be a stranger. `owners` are the users who own these pins.
+pub async fn check_new_tenants(
+    client: &Client,
+    saved: &Accounts,
+    owners: &BTreeSet<String>,
+    give_back: &[String],
+) -> Outcome {
+    if saved.users.is_empty() {
+        return Ok(());
+    }
+    let is_saved = |user: &UserInfo| saved.users.iter().any(|old| old.name == user.name && old.created == user.created);
+    let mut tenants = client.accounts().list_users(ListUsersRequest {}).await?.into_inner().users;
+    tenants.retain(|user| user.role() == Role::Tenant && owners.contains(&user.name) && !is_saved(user));
+    if tenants.iter().all(|user| give_back.contains(&user.name)) {
+        return Ok(());
+    }
+    let names: Vec<&str> = tenants.iter().map(|user| user.name.as_str()).collect();
+    Err(Failure::local(
+        "restoring",
+        format_args!(
+            "the backup has pins of earlier users with the same names as {}; nothing was restored. If they are the same \
+             people, add --give-back={}. Otherwise, replace the new accounts by accounts with other names first",
+            count(names.len(), "new tenant"),
+            names.join(",")
+        ),
+    ))
 }
 
 /// `wanted` is the value of `--add-users`, in which no name stands for all. Returns the number of restored users.
@@ -52,14 +83,21 @@ pub async fn restore(client: &Client, saved: Accounts, wanted: Option<&[String]>
 
 /// Returns the users of the backup that the cluster will still lack after [`restore`]. An account that was created anew
 /// under the same name may belong to another person. That does not matter for administrators, who can use all keys.
-pub async fn left_out(client: &Client, saved: &Accounts, wanted: Option<&[String]>) -> Outcome<Vec<User>> {
+pub async fn left_out(
+    client: &Client,
+    saved: &Accounts,
+    wanted: Option<&[String]>,
+    give_back: &[String],
+) -> Outcome<Vec<User>> {
     if saved.users.is_empty() {
         return Ok(Vec::new());
     }
     let present = client.accounts().list_users(ListUsersRequest {}).await?.into_inner().users;
     let is_added = |user: &User| wanted.is_some_and(|names| names.is_empty() || names.contains(&user.name));
     let is_left_out = |user: &&User| match present.iter().find(|other| other.name == user.name) {
-        Some(namesake) => namesake.created != user.created && namesake.role() != Role::Admin,
+        Some(namesake) => {
+            namesake.created != user.created && namesake.role() != Role::Admin && !give_back.contains(&user.name)
+        }
         None => !present.is_empty() && !is_added(user),
     };
     Ok(saved.users.iter().filter(is_left_out).cloned().collect())
