@@ -248,6 +248,7 @@ async fn a_restore_gives_pins_to_a_new_tenant_with_the_name_of_their_owner_only_
     let cid = bob.add("", 1, 1000).await.unwrap();
     let of_eve = Rpc(&cluster, EVE).add("", 2, 1000).await.unwrap();
     let id = bob.ok("key/gen?arg=blog").await.json()["Id"].as_str().unwrap().to_owned();
+    let kept_id = bob.ok("key/gen?arg=kept").await.json()["Id"].as_str().unwrap().to_owned();
     let folder = tempfile::tempdir().unwrap();
     let target = folder.path().to_str().unwrap();
     as_ann(&cluster, 0, &["backup", "push", "--with-keys", target], "").await;
@@ -266,7 +267,12 @@ async fn a_restore_gives_pins_to_a_new_tenant_with_the_name_of_their_owner_only_
 
     as_ann(&cluster, 0, &["backup", "restore", target, "--give-back=bob"], "").await;
     assert!(bob.ok("pin/ls").await.text().contains(&cid));
-    assert!(bob.ok("key/list").await.text().contains(&id));
+    let keys = bob.ok("key/list").await.text();
+    assert!(keys.contains(&id) && keys.contains(&kept_id), "{keys}");
+
+    let mistyped = ["--basic-auth=ann:ann-password", "backup", "restore", target, "--give-back=bob,eva"];
+    let (code, _, notes) = cluster.run_ctl(0, &mistyped).await;
+    assert!(code != 0 && notes.contains("no user \"eva\""), "{notes}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -125,6 +125,7 @@ pub async fn run(
         ));
     }
 
+    users::check_give_back(&snapshot.accounts, &owners, give_back)?;
     users::check_new_tenants(client, &snapshot.accounts, &owners, give_back).await?;
     if !snapshot.knows_its_gaps() {
         output::note(UNKNOWN_GAPS);
@@ -167,9 +168,10 @@ pub async fn run(
     if !is_chosen {
         // A name would pin its versions without their content.
         if restore.refused == 0 {
-            let left_out = users::left_out(client, &snapshot.accounts, add_users.as_deref(), give_back).await?;
+            let left_out = users::left_out(client, &snapshot.accounts, add_users.as_deref()).await?;
             names.orphan_names_of(&left_out);
             names.restore(client, restore.is_incomplete()).await?;
+            users::give_back_names(client, &snapshot.names.names, give_back).await?;
             users::note_orphans(client, &left_out).await?;
         } else if !names.are_all_there() {
             output::note("the names come back when all pins are restored");

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use pinfold_common::Code;
 use pinfold_proto::api::{ListNamesRequest, ListUsersRequest, RestoreRecordsRequest, UserInfo};
-use pinfold_proto::types::{Accounts, Name, Role, User};
+use pinfold_proto::types::configure_name::Existence;
+use pinfold_proto::types::{Accounts, ConfigureName, Name, Role, User};
 
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, count};
@@ -18,6 +19,12 @@ pub fn check(saved: &Accounts, wanted: &[String]) -> Outcome {
         Some(name) => Err(Failure::local("restoring", format_args!("the backup has no user {name:?}"))),
         None => Ok(()),
     }
+}
+
+/// Fails if `--give-back` names somebody who is neither a user nor an owner of pins in the backup.
+pub fn check_give_back(saved: &Accounts, owners: &BTreeSet<String>, give_back: &[String]) -> Outcome {
+    let without_pins: Vec<String> = give_back.iter().filter(|name| !owners.contains(*name)).cloned().collect();
+    check(saved, &without_pins)
 }
 
 /// Fails if pins of the backup would go to a tenant whose account is not the one in the backup, because that tenant may
@@ -83,24 +90,35 @@ pub async fn restore(client: &Client, saved: Accounts, wanted: Option<&[String]>
 
 /// Returns the users of the backup that the cluster will still lack after [`restore`]. An account that was created anew
 /// under the same name may belong to another person. That does not matter for administrators, who can use all keys.
-pub async fn left_out(
-    client: &Client,
-    saved: &Accounts,
-    wanted: Option<&[String]>,
-    give_back: &[String],
-) -> Outcome<Vec<User>> {
+pub async fn left_out(client: &Client, saved: &Accounts, wanted: Option<&[String]>) -> Outcome<Vec<User>> {
     if saved.users.is_empty() {
         return Ok(Vec::new());
     }
     let present = client.accounts().list_users(ListUsersRequest {}).await?.into_inner().users;
     let is_added = |user: &User| wanted.is_some_and(|names| names.is_empty() || names.contains(&user.name));
     let is_left_out = |user: &&User| match present.iter().find(|other| other.name == user.name) {
-        Some(namesake) => {
-            namesake.created != user.created && namesake.role() != Role::Admin && !give_back.contains(&user.name)
-        }
+        Some(namesake) => namesake.created != user.created && namesake.role() != Role::Admin,
         None => !present.is_empty() && !is_added(user),
     };
     Ok(saved.users.iter().filter(is_left_out).cloned().collect())
+}
+
+/// Hands over the names that these users owned in the backup, and that the cluster has kept as orphans.
+pub async fn give_back_names(client: &Client, saved: &[Name], users: &[String]) -> Outcome {
+    if users.is_empty() {
+        return Ok(());
+    }
+    let was_owned = |name: &Name| {
+        saved.iter().any(|old| old.name == name.name && old.owner == name.owner && old.id == name.id && !old.orphaned)
+    };
+    for name in client.names().list(ListNamesRequest {}).await?.into_inner().names {
+        if name.orphaned && users.contains(&name.owner) && was_owned(&name) {
+            let existence = Existence::MustExist.into();
+            let request = ConfigureName { name: name.name, existence, give_back: true, ..ConfigureName::default() };
+            client.names().configure(request).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Prints the command that hands over each orphaned name, if the cluster has a user with the name of its former owner.
