@@ -32,7 +32,7 @@ impl Operations {
         let own_default = self.default_key(user).await?;
         let mut names = self.names(user).await?;
         names.retain(|name| name.following.is_none() && (name.name != DEFAULT_KEY || name.name == own_default));
-        names.sort_by_key(|name| (name.is_foreign, name.key_name.is_empty()));
+        names.sort_by_key(|name| (name.is_foreign, name.owner != user.name(), name.key_name.is_empty()));
         let key_of = |name: Name| {
             let title = if name.name == own_default {
                 DEFAULT_KEY

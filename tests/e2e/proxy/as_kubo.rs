@@ -276,6 +276,24 @@ async fn a_restore_gives_pins_to_a_new_tenant_with_the_name_of_their_owner_only_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restored_key_without_an_owner_does_not_take_the_key_name_of_a_user() {
+    let without_users = start(Vec::new()).await;
+    let nobody = Rpc(&without_users, ANN);
+    nobody.ok("key/gen?arg=Key_A").await;
+    nobody.ok("key/rename?arg=Key_A&arg=site").await;
+    let folder = tempfile::tempdir().unwrap();
+    let target = folder.path().to_str().unwrap();
+    ctl(&without_users, 0, &["backup", "push", "--with-keys", target], "").await;
+    nobody.ok("key/rm?arg=site").await;
+
+    let cluster = add_tenants(without_users).await;
+    let ann = Rpc(&cluster, ANN);
+    let own = ann.ok("key/gen?arg=site").await.json()["Id"].clone();
+    as_ann(&cluster, 0, &["backup", "restore", target], "").await;
+    assert_eq!(ann.ok("key/rm?arg=site").await.json()["Keys"][0]["Id"], own);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_key_list_has_each_key_name_once() {
     let cluster = with_tenants().await;
     let ann = Rpc(&cluster, ANN);
