@@ -1,6 +1,6 @@
-//! Uploads files to a simulated cluster, and checks that every successful upload has stored a complete DAG.
+//! Uploads files to a simulated cluster, and checks that a DAG is complete when it is pinned.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 
 use api_gateway::add::{AddContext, AddParams, Allocation, Done, Input, Pinned, Target, add};
@@ -8,10 +8,10 @@ use bytes::Bytes;
 use futures::stream;
 use ipfs_unixfs::{Verified, inline_data, links};
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::model::pin::{PinOptions, PinRequest};
+use pinfold_common::model::pin::{Pin, PinOptions, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};
-use pinfold_proto::types::PinInfo;
+use pinfold_proto::types::{self, PinInfo};
 use tokio::sync::mpsc;
 
 /// A simulated cluster with one peer, which stores every block in memory.
@@ -25,7 +25,7 @@ impl Target for Blocks {
     }
 
     async fn report_pinned(&self, _: PeerId, _: PinnedCall) -> Result<()> {
-        Err(Error::internal("uploads with `no_pin` are not pinned"))
+        Ok(())
     }
 
     async fn allocate(&self, _: &PinOptions, _: &[PeerId], _: u64) -> Result<Allocation> {
@@ -45,48 +45,42 @@ impl Target for Blocks {
     }
 
     async fn status(&self, _: PeerId, _: &Cid, _: u64) -> Result<PinInfo> {
-        Err(Error::internal("uploads with `no_pin` need no status"))
+        Err(Error::internal("a peer that holds the blocks until they are pinned is not asked for a status"))
     }
 
-    async fn pin(&self, _: PinRequest, _: Vec<u8>) -> Result<Pinned> {
-        Err(Error::internal("uploads with `no_pin` are not pinned"))
+    async fn pin(&self, request: PinRequest, _: Vec<u8>) -> Result<Pinned> {
+        self.check_dag(request.cid);
+        let pin = Pin::try_from(types::Pin { cid: request.cid.to_bytes(), ..types::Pin::default() })?;
+        Ok(Pinned { pin: Pin { allocations: request.allocations, ..pin }, index: 1, departing: Vec::new() })
     }
 }
 
 impl Blocks {
     /// Panics if a block of the DAG is missing or does not match its CID.
     fn check_dag(&self, root: Cid) {
-        let mut blocks = self.0.lock().expect("no panic while locked");
+        let blocks = self.0.lock().expect("no panic while locked");
         let mut pending = vec![root];
-        let mut seen = vec![];
+        let mut seen = HashSet::new();
         while let Some(cid) = pending.pop() {
+            if !seen.insert(cid) {
+                continue;
+            }
             let data = match inline_data(&cid) {
                 Some(data) => Bytes::copy_from_slice(data),
-                None => match blocks.remove(&cid) {
-                    Some(data) => data,
-                    None => {
-                        assert!(seen.contains(&cid), "the block {cid} is missing");
-                        continue;
-                    }
-                },
+                None => blocks.get(&cid).unwrap_or_else(|| panic!("the block {cid} is missing")).clone(),
             };
-            seen.push(cid);
             let block = Verified::check(cid, data).expect("a block that matches its CID");
             pending.extend(links(&cid, block.data()).expect("a valid block"));
         }
     }
 }
 
-/// Uploads the input without pinning it.
+/// Uploads and pins the input. Without a pin, a CAR file may be incomplete.
 pub fn upload(params: AddParams, input: Vec<Input>) -> Result<Done> {
-    let blocks = Arc::new(Blocks::default());
-    let context = AddContext::with_target(blocks.clone(), PeerId::random());
-    let params = AddParams { no_pin: true, ..params };
+    let context = AddContext::with_target(Arc::new(Blocks::default()), PeerId::random());
     let (output, mut events) = mpsc::channel(16);
-    let done = crate::run(async {
+    crate::run(async {
         let read_events = async { while events.recv().await.is_some() {} };
         tokio::join!(add(&context, params, stream::iter(input.into_iter().map(Ok)), output), read_events).0
-    })?;
-    blocks.check_dag(done.root);
-    Ok(done)
+    })
 }
