@@ -40,10 +40,10 @@ pub fn on_all_cores<T: Sync, R: Send>(
     })
 }
 
-/// Whether [`confirm_together`] is faster than `ring`.
+/// Whether [`confirm_together`] is faster than `ring`. Debug builds do not optimize its crate, which takes two minutes.
 pub fn is_together_faster() -> bool {
     #[cfg(target_arch = "x86_64")]
-    return is_x86_feature_detected!("avx2") && !is_x86_feature_detected!("sha");
+    return !cfg!(debug_assertions) && is_x86_feature_detected!("avx2") && !is_x86_feature_detected!("sha");
     #[cfg(not(target_arch = "x86_64"))]
     false
 }
