@@ -17,7 +17,7 @@ resources:
 images:
   - name: pinfold
     newName: pinfold
-    newTag: 0.5.0
+    newTag: 0.6.0
 
 configMapGenerator:
   - name: pinfold

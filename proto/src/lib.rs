@@ -6,7 +6,7 @@
 ///
 /// Increase the minor number in a release that adds log commands, or adds fields to existing ones.
 /// `consensus-svc/src/pinset/versions.rs` lists the minor number that each command needs.
-pub const WIRE_VERSION: &str = "1.6";
+pub const WIRE_VERSION: &str = "1.7";
 
 /// Who may call a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
