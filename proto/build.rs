@@ -47,6 +47,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".pinfold.storage.v1.Put.replaced")
         .boxed(".pinfold.storage.v1.Put.predecessor")
         .boxed(".pinfold.storage.v1.Put.ending")
+        .boxed(".pinfold.storage.v1.Put.uses_link")
         .compile_fds(set)?;
     Ok(())
 }
@@ -67,7 +68,7 @@ fn collect_proto_files(folder: &Path, files: &mut Vec<PathBuf>) -> std::io::Resu
 fn id_type(field: &str) -> Option<&'static str> {
     match field {
         "cid" | "cids" | "successor" | "replaced_cid" => Some("CidBytes"),
-        "peer_id" | "allocations" | "leaving" | "chosen_peers" | "exclude" => Some("PeerBytes"),
+        "peer_id" | "allocations" | "leaving" | "root_holders" | "chosen_peers" | "exclude" => Some("PeerBytes"),
         _ => None,
     }
 }

@@ -1,8 +1,9 @@
 //! Tests clusters whose members run different releases.
 
 use futures::future::join_all;
+use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error};
-use pinfold_proto::consensus::{PinCall, PinManyCall, PinReply, pin_result};
+use pinfold_proto::consensus::{PinCall, PinManyCall, PinReply, PositionCall, UseLinkCall, pin_result};
 use pinfold_proto::{WIRE_VERSION, types};
 use pinfold_test_support::wait::{eventually, progress};
 
@@ -79,4 +80,36 @@ async fn new_commands_wait_until_the_last_member_is_upgraded() {
         late.status().await.is_some_and(|status| status.not_ready_reason.contains("need at least minor version"))
     })
     .await;
+}
+
+/// Pins an upload of a link, and returns whether the link then has this result.
+async fn records_link(peer: &Peer, link: u8, number: u32) -> bool {
+    let id = vec![link];
+    let expire_at_seconds = Timestamp::now().seconds;
+    let link = Some(types::UsedLink { id: id.clone(), expire_at_seconds });
+    let upload = types::Upload { receivers: vec![peer.id()], only_adds: true, link, ..types::Upload::default() };
+    let request = Some(types::PinRequest { upload: Some(upload), ..request(number) });
+    peer.pins().pin(PinCall { request, request_key: Vec::new() }).await.unwrap();
+
+    let lineage = peer.pins().position(PositionCall::default()).await.unwrap().into_inner().lineage;
+    let call = UseLinkCall { id, expire_at_seconds, lineage, ..UseLinkCall::default() };
+    let used = peer.space().use_link(call).await.unwrap().into_inner();
+    used.is_pinned && used.root == cid(number)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_entry_of_a_pin_records_its_upload_link_once_all_members_can_apply_that() {
+    let (_cluster, mut peers) = Cluster::started(1).await;
+    for (number, version) in [(1, "1.6"), (2, WIRE_VERSION)] {
+        peers[0].stop().await.unwrap();
+        peers[0].speak(version);
+        peers[0].start(&[]).await;
+        peers[0].ready().await;
+        eventually("its version is known", || async {
+            row(&peers[0], &peers[0]).await.filter(|row| row.wire_version == version)
+        })
+        .await;
+        assert_eq!(records_link(&peers[0], number, number.into()).await, version == WIRE_VERSION);
+    }
+    assert!(records_link(&peers[0], 3, 1).await, "content that is pinned already");
 }

@@ -50,7 +50,7 @@ pub struct Config {
     /// `None` without an automatic certificate.
     pub challenges: Option<Challenges>,
     pub web_address: network::WebAddress,
-    /// The denylists for the IPFS network and the IPFS proxy. Empty if neither needs them.
+    /// The denylists for pins, the IPFS network and the IPFS proxy. Empty if none of them needs any.
     pub denylists: Vec<PathBuf>,
     /// Delegated routers to ask about content and IPNS names outside of the cluster. `None` prevents such look-ups.
     pub routers: Option<Routers>,
@@ -104,8 +104,16 @@ impl Config {
 
     pub fn with_identity(file: &File, identity: &Identity) -> Result<Config> {
         let backend = backend(file)?;
-        let has_network = matches!(&backend, Backend::Embedded(embedded) if embedded.network.is_some());
-        let needs_denylists = has_network || file.string("api.ipfsproxy.content")? == "any";
+        let routers = routers(file, &backend)?;
+        let tracker = tracker(file)?;
+        let reaches_outside = match &backend {
+            Backend::Embedded(embedded) => {
+                let has_http_sources = routers.is_some() || !embedded.gateways.is_empty();
+                embedded.network.is_some() || (has_http_sources && !tracker.is_witness)
+            }
+            Backend::Kubo(_) => false,
+        };
+        let needs_denylists = reaches_outside || file.string("api.ipfsproxy.content")? == "any";
         Ok(Config {
             tls: Tls::of_peer(file.folder(), WIRE_VERSION, &file.secret()?, identity, ServiceKind::Connector)?,
             folder: file.folder().to_owned(),
@@ -113,10 +121,10 @@ impl Config {
             peername: file.peername()?,
             gateway: GatewayConfig::from_file(file)?,
             web_address: network::WebAddress::from_file(file)?,
-            routers: routers(file, &backend)?,
+            routers,
             denylists: if needs_denylists { denylists(file)? } else { Vec::new() },
             backend,
-            tracker: tracker(file)?,
+            tracker,
             informers: informers(file)?,
             informer_trigger_interval: file.uint("ipfs_connector.ipfshttp.informer_trigger_interval")?,
             connect_swarms_delay: file.duration("ipfs_connector.ipfshttp.connect_swarms_delay")?,

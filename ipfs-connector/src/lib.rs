@@ -174,6 +174,8 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
                     None => Denylist::load(config.denylists.clone()).await?,
                 };
                 serving.spawn(finite("denylists", denylist.clone().watch(shutdown.clone()), shutdown.clone()));
+                let rules = denylist.clone();
+                node.deny(move |cid| network::is_denied(&rules, cid));
                 let surroundings = Surroundings { denylist: denylist.clone(), ..surroundings.clone() };
                 let participant = node.network().cloned().map(|network| Participant {
                     node: node.clone(),

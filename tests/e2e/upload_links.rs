@@ -9,6 +9,7 @@ use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use pinfold_tests::devtools::Tab;
 use pinfold_tests::needs::{Need, are_met};
+use pinfold_tests::stored::{self, Damage};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::users::{self, ANN, BOB, as_ann};
@@ -146,4 +147,41 @@ async fn a_link_does_not_rely_on_a_pin_that_an_update_will_remove() {
 
     let refused = upload(&cluster, 0, &issue(&cluster, BOB, "max-size=9").await, b"old").await;
     assert!(refused.status == 409 && refused.text().contains("on other terms"), "{}", refused.text());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_files_count_against_the_size_and_text_fields_have_their_own_limit() {
+    let cluster = users::start(1).await;
+    let link = issue(&cluster, BOB, "max-size=1000").await;
+    for (field_bytes, file_bytes, status) in [(2_000_000, 1, 413), (1, 1001, 413), (100_000, 1000, 200)] {
+        let text = vec![b'x'; field_bytes];
+        let file = vec![0; file_bytes];
+        let field = Part { file_name: None, content_type: "text/plain", data: &text };
+        let request = Request::new("POST", &link).multipart(&[field, Part::file("f", &file)]);
+        let reply = request.send(&cluster.peer(0).api).await.unwrap();
+        assert_eq!(reply.status, status, "{}", reply.text());
+        assert_eq!(reply.text().contains("text fields"), field_bytes == 2_000_000, "{}", reply.text());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_link_takes_no_upload_but_tells_its_result() {
+    let cluster = users::start(1).await;
+    let link = issue(&cluster, BOB, "max-size=9&lifetime=10s").await;
+    let cid = cid_of(&upload(&cluster, 0, &link, b"x").await);
+    eventually("the expiry", || async { upload(&cluster, 0, &link, b"x").await.text().contains("expired") }).await;
+    assert_eq!(cid_of(&cluster.rest(0).get(&link).await), cid);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_stores_the_content_again_if_its_pin_has_no_copy() {
+    let cluster = TestCluster::start(1).await;
+    let link = issue(&cluster, ANN, "max-size=1MB&cid-version=1").await;
+    let cid = cid_of(&upload(&cluster, 0, &link, &stored::file(&[1])).await);
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &cid]).await;
+    assert!(stored::damage(cluster.peer(0), 1, Damage::FlipBit));
+    assert_eq!(cluster.run_ctl(0, &["pin", "verify", &cid]).await.0, 1);
+
+    assert_eq!(cid_of(&upload(&cluster, 0, &link, &stored::file(&[1])).await), cid);
+    assert!(stored::has_all(cluster.peer(0), &[1]));
 }

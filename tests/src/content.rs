@@ -73,12 +73,7 @@ fn data_of(node: &ipld_dagpb::PbNode) -> Result<Vec<u8>, String> {
 }
 
 pub async fn get_block(blocks: &mut BlocksClient<Channel>, cid: &Cid) -> Result<Vec<u8>, String> {
-    let request = futures::stream::iter([GetBlocks {
-        max_bytes: 0,
-        for_stranger: false,
-        root: Vec::new(),
-        cids: vec![cid.to_bytes()],
-    }]);
+    let request = futures::stream::iter([GetBlocks { cids: vec![cid.to_bytes()], ..GetBlocks::default() }]);
     let replies = blocks.get(request).await.map_err(|status| status.to_string())?.into_inner();
     let mut replies = Box::pin(replies);
     match replies.next().await {

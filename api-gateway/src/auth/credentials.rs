@@ -189,7 +189,7 @@ impl Credentials {
         found.ok_or(Denied::BadToken)
     }
 
-    /// Checks an upload link, and whether its issuer could still upload with the same credentials.
+    /// Checks an upload link, and whether its issuer could still upload with the same credentials. The link may have expired.
     pub async fn check_link(&self, text: &str, client: Option<IpAddr>) -> Result<Link> {
         // The peer that has issued the link may be ahead of this one.
         if let Some(revision) = links::revision(text) {
@@ -198,9 +198,6 @@ impl Credentials {
         let directory = self.accounts.current().ok_or_else(|| Error::unavailable("the peer is starting; try again"))?;
         let opened = directory.session_key.as_ref().and_then(|key| links::open(key, text));
         let (id, claims) = opened.ok_or_else(|| links::refused("is not valid"))?;
-        if claims.expire_at_seconds <= Timestamp::now().seconds {
-            return Err(links::refused("has expired"));
-        }
         let user = match &claims.issuer {
             None => (!self.has_users()).then_some(User::Anyone),
             Some(issuer) => self.login_of(issuer, &directory, client).map(|login| User::Named(Arc::new(login))),

@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::api::CreateUploadLinkRequest;
 use prost::Message as _;
@@ -72,12 +73,22 @@ impl Issuer {
     }
 }
 
-/// A valid link.
+/// An authentic link.
 pub struct Link {
     pub id: Vec<u8>,
     pub claims: Claims,
     /// The issuer. Use it for nothing but the upload.
     pub user: User,
+}
+
+impl Link {
+    /// After its expiry, a link takes no further upload, but still tells its result.
+    pub fn unexpired(self) -> Result<Link> {
+        if self.claims.expire_at_seconds <= Timestamp::now().seconds {
+            return Err(refused("has expired"));
+        }
+        Ok(self)
+    }
 }
 
 pub(super) fn refused(why: &str) -> Error {

@@ -1,4 +1,4 @@
-//! Pins as Kubo does: the call ends when the content is there, and one that fails leaves no pin.
+//! Pins as Kubo does: the call ends when the content is there, and one that fails leaves the pinset as it was.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -45,13 +45,17 @@ type AwaitedPin = tokio::sync::Mutex<Waiting>;
 struct Waiting {
     /// The calls that have not failed.
     calls: usize,
-    created: Option<Created>,
+    change: Option<Change>,
 }
 
-struct Created {
+/// What the waiting calls have done to the pinset.
+struct Change {
     user: User,
     request: PinRequest,
     revision: u64,
+    /// Whether the CID was pinned before, and whether the user had no request for it.
+    had_pin: bool,
+    is_new: bool,
 }
 
 impl AwaitedPins {
@@ -110,15 +114,16 @@ impl Operations {
     async fn pin_awaited(&self, user: &User, request: PinRequest, awaited: &AwaitedPin) -> Result<()> {
         let mut waiting = awaited.lock().await;
         let before = self.cluster.get(request.cid.to_bytes(), Consistency::Linearizable).await?.pin;
-        let is_shared = waiting.created.as_ref().zip(before.as_ref()).is_some_and(|(created, pin)| {
-            created.user.name() == user.name() && created.request == request && created.revision == pin.revision
+        let is_shared = waiting.change.as_ref().zip(before.as_ref()).is_some_and(|(change, pin)| {
+            change.user.name() == user.name() && change.request == request && change.revision == pin.revision
         });
         if !is_shared {
+            let had_pin = before.is_some();
             // A client without a name cannot remove only its own request.
             let is_new =
                 before.is_none_or(|pin| !user.name().is_empty() && Requests::of(&pin).of_owner(user.name()).is_none());
             let revision = self.pin(user, request.clone(), Vec::new()).await?.index;
-            waiting.created = is_new.then(|| Created { user: user.clone(), request, revision });
+            waiting.change = Some(Change { user: user.clone(), request, revision, had_pin, is_new });
         }
         waiting.calls += 1;
         Ok(())
@@ -159,6 +164,14 @@ impl Operations {
         }
     }
 
+    /// Whether a user has a recursive pin of which no peer has a complete copy.
+    pub(super) async fn lacks_content(&self, user: &User, cid: &Cid) -> bool {
+        self.copies_of(user, cid).await.is_ok_and(|copies| {
+            let is_own = part_of_user(&copies.request, user.name()).is_some();
+            is_own && !is_direct(copies.request.max_depth) && !copies.has(TrackerStatus::Pinned)
+        })
+    }
+
     async fn copies_of(&self, user: &User, cid: &Cid) -> Result<Copies> {
         let pin = self.get(user, cid, Consistency::Local).await?.pin;
         let pin = pin.ok_or_else(|| Error::rejected(format!("{cid} has been unpinned in the meantime")))?;
@@ -176,10 +189,19 @@ impl Operations {
         let mut waiting = awaited.lock().await;
         waiting.calls -= 1;
         let is_last = waiting.calls == 0;
-        let Some(Created { user, revision, .. }) = waiting.created.take_if(|_| is_last) else { return Ok(()) };
+        let Some(Change { user, revision, had_pin, is_new, .. }) = waiting.change.take_if(|_| is_last) else {
+            return Ok(());
+        };
+        let call = UnpinCall { takes_back_revision: revision, ..UnpinCall::default() };
+        if had_pin {
+            let restored = self.unpin_with(&user, cid, UnpinCall { restores_earlier: true, ..call.clone() }).await;
+            // A leader with 0.5.0 can only remove a request.
+            if restored.is_ok() || !is_new {
+                return restored.map(drop);
+            }
+        }
         let owner = (user.is_admin() && !user.name().is_empty()).then(|| user.name().to_owned());
-        let call = UnpinCall { owner, takes_back_revision: revision, ..UnpinCall::default() };
-        self.unpin_with(&user, cid, call).await.map(drop)
+        self.unpin_with(&user, cid, UnpinCall { owner, ..call }).await.map(drop)
     }
 }
 

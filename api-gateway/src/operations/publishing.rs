@@ -176,7 +176,11 @@ impl Operations {
         let mut owners = vec![uploader];
         match published {
             Ok(name) => owners.retain(|uploader| *uploader != name.owner),
-            Err(_) => owners.extend(self.cluster.name(label, false).await.map(|name| name.owner)),
+            Err(_) => match self.cluster.name(label, false).await {
+                // The leader unpins a released version when its time has come.
+                Ok(name) if name.released.iter().any(|version| version.cid == root.to_bytes()) => return,
+                name => owners.extend(name.map(|name| name.owner)),
+            },
         }
         owners.dedup();
         for owner in owners {

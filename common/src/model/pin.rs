@@ -353,6 +353,7 @@ impl From<Pin> for types::Pin {
             metered: false,
             objects: 0,
             root_bytes: None,
+            root_holders: Vec::new(),
         }
     }
 }

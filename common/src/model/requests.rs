@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::{Labels, OwnerOptions, Pin, Time};
 
 use crate::model::pin::{MAX_ORIGINS, PinMode};
@@ -36,6 +37,11 @@ pub fn has_root_everywhere(pin: &Pin) -> bool {
         u32::try_from(request.replication_factor_min).map_or(true, |own| own > min) || !request.chosen_peers.is_empty()
     };
     !is_direct(pin.max_depth) && pin.owner_options.iter().any(|entry| is_direct(entry.max_depth) && needs_more(entry))
+}
+
+/// Whether a peer without a copy keeps the root block of a recursive pin.
+pub fn keeps_root(pin: &Pin, peer: &PeerBytes) -> bool {
+    has_root_everywhere(pin) || (pin.root_holders().contains(peer) && (has_both_modes(pin) || !pin.stored))
 }
 
 impl Requests {

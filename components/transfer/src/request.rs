@@ -161,6 +161,7 @@ impl Request {
             cids: self.cids.iter().map(Cid::to_bytes).collect(),
             root: self.root.map(|root| root.to_bytes()).unwrap_or_default(),
             for_stranger: self.purpose == Purpose::PublicRead,
+            for_copy: self.purpose == Purpose::Copy,
             max_bytes,
         };
         let sent_at = Instant::now();

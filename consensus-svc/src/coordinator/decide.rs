@@ -24,7 +24,7 @@ use super::proposal::{self, Proposal, Rows};
 use super::quotas::{self, Ledger};
 use super::repetitions::Repetitions;
 use super::rules::{self, RuleContext};
-use super::{Job, Work, propose};
+use super::{Draft, Job, Work, propose};
 use crate::allocation::{Allocator, shortage};
 use crate::cluster::{Cluster, unreadable};
 use crate::object_users;
@@ -54,14 +54,16 @@ impl Decider {
         Decider { cluster, allocator, expect_new_items: AtomicBool::new(true), repetitions: Mutex::default() }
     }
 
-    fn check_condition(&self, work: &Work, rows: Rows) -> Result<()> {
-        if let Work::Unpin(call) = work
-            && call.takes_back_revision != 0
-            && let Some(pin) = rows.pins.get(call.cid())
-        {
-            return self.repetitions.lock().check_may_take_back(pin, call.takes_back_revision);
+    /// Fails if a request may not take back what it names. Returns the change if that gives a pin its earlier state.
+    fn check_taking_back(&self, work: &Work, rows: Rows, facts: &Facts) -> Result<Option<Proposal>> {
+        let Work::Unpin(call) = work else { return Ok(None) };
+        let Some(pin) = rows.pins.get(call.cid()).filter(|_| call.takes_back_revision != 0) else { return Ok(None) };
+        let repetitions = self.repetitions.lock();
+        if !call.restores_earlier {
+            return repetitions.check_may_take_back(pin, call.takes_back_revision).map(|()| None);
         }
-        Ok(())
+        let earlier = repetitions.before_change(pin, call.takes_back_revision)?;
+        Ok(Some(Proposal::Put(Box::new(Draft::reverting(pin.clone(), &earlier, &facts.peers)))))
     }
 
     /// Processes the jobs and answers them. Returns unfinished jobs, so that the next leader can process them. Retrying
@@ -121,6 +123,7 @@ impl Decider {
         let assumes_new = attempt == 1
             && quota_turn.is_none()
             && saved_objects.is_empty()
+            && !open.iter().any(|open| open.job.is_indivisible)
             && self.expect_new_items.load(Ordering::Relaxed);
         let scope = if assumes_new { ReadScope::AssumeNew } else { ReadScope::All };
         let mut cids = cids(open, &items, scope);
@@ -174,12 +177,17 @@ impl Decider {
         let mut results: Vec<(Item, Result<types::Pin>)> = Vec::new();
         let mut proposals: Vec<(Item, Proposal)> = Vec::with_capacity(count);
         for item in items {
+            if let Some(refusal) = refusal_of_whole(open, &results, &item) {
+                results.push((item, Err(refusal)));
+                continue;
+            }
             let job = &open[item.job].job;
-            let checked =
-                check_key(&self.cluster, job, rows, now).await.and_then(|()| self.check_condition(&job.work, rows));
+            let checked = check_key(&self.cluster, job, rows, now).await;
+            let checked = checked.and_then(|()| self.check_taking_back(&job.work, rows, &facts));
             let context = RuleContext { defaults: self.cluster.config.factors, now, peers: &facts.peers };
-            let proposal =
-                checked.and_then(|()| proposal::of(&job.work, item.offset, rows, &facts, &mut ledger, context));
+            let proposal = checked
+                .transpose()
+                .unwrap_or_else(|| proposal::of(&job.work, item.offset, rows, &facts, &mut ledger, context));
             match proposal {
                 Ok(Proposal::Put(draft)) => {
                     std::iter::once(&draft.pin)
@@ -216,13 +224,20 @@ impl Decider {
         };
         let mut changed = Vec::with_capacity(proposals.len());
         for (item, proposal) in proposals {
+            if let Some(refusal) = refusal_of_whole(open, &results, &item) {
+                results.push((item, Err(refusal)));
+                continue;
+            }
             match &proposal {
                 Proposal::Put(draft) => match draft.unchanged() {
                     Some(existing) => {
                         self.repetitions.lock().note(existing);
                         results.push((item, Ok(existing.as_ref().clone())));
                     }
-                    None => changed.push((item, proposal)),
+                    None => {
+                        self.repetitions.lock().note_change(draft);
+                        changed.push((item, proposal));
+                    }
                 },
                 Proposal::Unpin { .. } => changed.push((item, proposal)),
             }
@@ -348,6 +363,16 @@ enum ReadScope {
     /// second.
     AssumeNew,
     All,
+}
+
+/// The error of another operation, if `item` belongs to an indivisible job. `results` have not been recorded yet.
+fn refusal_of_whole(open: &[OpenJob], results: &[(Item, Result<types::Pin>)], item: &Item) -> Option<Error> {
+    let job = &open[item.job].job;
+    if !job.is_indivisible {
+        return None;
+    }
+    let unrecorded = results.iter().filter(|(other, _)| other.job == item.job).map(|(_, result)| result);
+    job.results().chain(unrecorded).find_map(|result| result.as_ref().err()).cloned()
 }
 
 /// The CIDs to read for these operations.

@@ -11,7 +11,7 @@ use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{monitor, storage, types};
 
 use super::holders;
-use crate::pinset::{PeerTable, owners};
+use crate::pinset::{PeerTable, owners, versions};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
@@ -31,6 +31,10 @@ pub struct Draft {
     pub ending: Option<storage::Unpin>,
     /// Peers that hold the existing pin.
     holders: Vec<PeerBytes>,
+    /// Peers that have only the root block of the existing pin.
+    with_only_root: Vec<PeerBytes>,
+    /// The upload link whose result the pin is.
+    pub link: Option<types::UsedLink>,
     /// Members that have received the blocks of an upload.
     pub receivers: Vec<PeerBytes>,
     /// Whether named peers are recorded only if they get a copy. For a tenant, that would reveal the requests of others.
@@ -58,6 +62,7 @@ impl Draft {
             Some(existing) if is_everywhere(existing) => peers.storing().map(|row| row.peer_id().clone()).collect(),
             Some(existing) => existing.allocations().to_vec(),
         };
+        let with_only_root = existing.as_deref().map(|pin| with_only_root(pin, &holders, peers)).unwrap_or_default();
         Draft {
             pin,
             existing,
@@ -67,6 +72,8 @@ impl Draft {
             predecessor: None,
             ending: None,
             holders,
+            with_only_root,
+            link: None,
             receivers: Vec::new(),
             forgets_choices: false,
             fallback: None,
@@ -79,6 +86,7 @@ impl Draft {
     pub fn add_former_holders(&mut self, removed: &types::Pin, peers: &PeerTable) {
         let former = removed.allocations().iter().chain(removed.leaving());
         self.holders.extend(former.filter(|peer| peers.storing().any(|row| row.peer_id() == *peer)).cloned());
+        self.with_only_root.retain(|peer| !removed.allocations().contains(peer) && !removed.leaving().contains(peer));
     }
 
     /// Lets a restored pin have too few copies. Its `saved` holders then stand for the missing ones, as they would if
@@ -119,9 +127,9 @@ impl Draft {
         requests.apply_to(&mut pin);
         let before = factors_of(&existing);
         let was_everywhere = is_everywhere(&existing);
-        let had_root_everywhere = has_root_everywhere(&existing);
+        let had_root_elsewhere = has_root_everywhere(&existing) || !existing.root_holders.is_empty();
         let mut draft = Draft::new(pin, Some(existing), peers);
-        if had_root_everywhere && is_direct(draft.pin.max_depth) {
+        if had_root_elsewhere && is_direct(draft.pin.max_depth) {
             draft.place_root(requests, peers);
             return draft;
         }
@@ -150,7 +158,16 @@ impl Draft {
         draft
     }
 
-    /// Gives direct requests holders of their own, after the last recursive one has ended. All peers have the root block.
+    /// Gives a pin the state that it had before its last change. The earlier holders still have what they had, even if
+    /// they are away now.
+    pub fn reverting(existing: Arc<types::Pin>, earlier: &types::Pin, peers: &PeerTable) -> Draft {
+        let mut draft = Draft::new(types::Pin { revision: 0, ..earlier.clone() }, Some(existing), peers);
+        draft.keeps_absent_holders = !earlier.allocations().iter().all(|peer| peers.can_take(peer));
+        draft.set_allocations(earlier.allocations().to_vec());
+        draft
+    }
+
+    /// Gives direct requests holders of their own, after the last recursive one has ended. Other peers have the root block.
     fn place_root(&mut self, requests: &Requests, peers: &PeerTable) {
         if is_everywhere(&self.pin) {
             return self.set_allocations(Vec::new());
@@ -214,8 +231,12 @@ impl Draft {
             }
             changed.objects += 1;
         }
+        let uses_link = self.link.clone().map(|types::UsedLink { id, expire_at_seconds }| {
+            Box::new(storage::UseLink { id, expire_at_seconds, root: pin.cid.clone(), is_pinned: true })
+        });
         storage::Put {
             pin: Some(pin),
+            uses_link,
             expected_revision: self.expected_revision(),
             object: self.object.clone().map(Box::new),
             replaced: self.replaced.clone().map(Box::new),
@@ -233,7 +254,8 @@ impl Draft {
     }
 
     /// Sets the allocations. Other peers that have a copy are added to the pin's `leaving` list. They keep their copies
-    /// until the new holders have the content.
+    /// until the new holders have the content. Peers that have only the root block must not fetch the rest, so they are
+    /// added to `root_holders`.
     pub fn set_allocations(&mut self, mut allocations: Vec<PeerBytes>) {
         if self.pin.owners.len() as u64 + self.pin.objects > 1 {
             // The oldest holders come first, because they stay when later requests end.
@@ -242,12 +264,19 @@ impl Draft {
         }
         self.pin.allocations = PeerBytes::into_list(allocations);
         self.pin.leaving = Vec::new();
+        self.pin.root_holders = Vec::new();
         if is_everywhere(&self.pin) {
             return;
         }
         let former = self.existing.iter().flat_map(|existing| existing.leaving());
-        for peer in former.chain(&self.holders).chain(&self.receivers) {
-            if !self.pin.allocations().contains(peer) && !self.pin.leaving().contains(peer) {
+        for peer in former.chain(&self.holders).chain(&self.receivers).chain(&self.with_only_root) {
+            let listed = [self.pin.allocations(), self.pin.leaving(), self.pin.root_holders()];
+            if listed.iter().any(|list| list.contains(peer)) {
+                continue;
+            }
+            if !is_direct(self.pin.max_depth) && self.with_only_root.contains(peer) && !self.receivers.contains(peer) {
+                self.pin.root_holders.push(peer.to_vec());
+            } else {
                 self.pin.leaving.push(peer.to_vec());
             }
         }
@@ -332,9 +361,9 @@ impl Draft {
         self.predecessor = None;
     }
 
-    /// Returns the existing pin if the new one differs only in its timestamp, and has no new pin object.
+    /// Returns the existing pin if the new one differs only in its timestamp, and records neither a pin object nor a link.
     pub fn unchanged(&self) -> Option<&Arc<types::Pin>> {
-        let existing = self.existing.as_ref().filter(|_| self.object.is_none())?;
+        let existing = self.existing.as_ref().filter(|_| self.object.is_none() && self.link.is_none())?;
         let mut same = self.pin.clone();
         same.timestamp = existing.timestamp;
         same.revision = existing.revision;
@@ -343,6 +372,16 @@ impl Draft {
         }
         (same == **existing).then_some(existing)
     }
+}
+
+/// See [`Draft::with_only_root`]. `holders` are those of `pin`.
+fn with_only_root(pin: &types::Pin, holders: &[PeerBytes], peers: &PeerTable) -> Vec<PeerBytes> {
+    if is_direct(pin.max_depth) && versions::all_have(peers, versions::ROOT_HOLDERS) {
+        return [holders, pin.leaving()].concat();
+    }
+    // Re-pinning may have given one of them a copy since.
+    let has_copy = |peer: &PeerBytes| holders.contains(peer) || pin.leaving().contains(peer);
+    pin.root_holders().iter().filter(|peer| !has_copy(peer)).cloned().collect()
 }
 
 fn same_peers(left: &[PeerBytes], right: &[PeerBytes]) -> bool {

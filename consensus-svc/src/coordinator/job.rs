@@ -21,6 +21,8 @@ pub(super) struct Job {
     /// Whether to send this request to the leader alone, because the leader has refused a message with several
     /// requests.
     pub is_separate: bool,
+    /// Whether the refusal of one operation refuses all of them.
+    pub is_indivisible: bool,
     /// The progress of each operation of `work`, in order.
     progress: Vec<Progress>,
     /// Index of the log entry that a peer must have applied before the results can be read from its state.
@@ -51,9 +53,19 @@ impl Job {
     ) -> (Job, oneshot::Receiver<Result<Answer>>) {
         let (reply, answered) = oneshot::channel();
         let progress = vec![Progress::Open; work.len()];
-        let is_separate = false;
-        let job =
-            Job { work, key, origin, deadline, size_bytes, is_separate, progress, index: 0, reply, _permit: permit };
+        let job = Job {
+            work,
+            key,
+            origin,
+            deadline,
+            size_bytes,
+            is_separate: false,
+            is_indivisible: false,
+            progress,
+            index: 0,
+            reply,
+            _permit: permit,
+        };
         (job, answered)
     }
 
@@ -89,8 +101,13 @@ impl Job {
 
     /// The pins in the successful results.
     pub fn pins(&self) -> impl Iterator<Item = &types::Pin> {
+        self.results().flatten()
+    }
+
+    /// The results so far.
+    pub fn results(&self) -> impl Iterator<Item = &Result<types::Pin>> {
         self.progress.iter().filter_map(|progress| match progress {
-            Progress::Settled(result) => result.as_ref().as_ref().ok(),
+            Progress::Settled(result) => Some(result.as_ref()),
             Progress::Open | Progress::Uncertain => None,
         })
     }

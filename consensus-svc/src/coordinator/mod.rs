@@ -41,7 +41,7 @@ use pinfold_proto::ids::CidBytes;
 use pinfold_proto::{consensus, types};
 use prost::Message as _;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 pub use upload::departing;
 
@@ -131,6 +131,8 @@ pub struct Answer {
     pub is_partial: bool,
 }
 
+type Answered = oneshot::Receiver<Result<Answer>>;
+
 /// The entry point for pin and unpin requests. Clones share one queue.
 #[derive(Clone)]
 pub struct Coordinator {
@@ -193,6 +195,17 @@ impl Coordinator {
         Ok(answer)
     }
 
+    /// Makes all of these pins, or none if one of them is refused. Only for the leader. No CID may appear twice.
+    pub async fn pin_together(&self, requests: Vec<PinRequest>) -> Result<()> {
+        if requests.is_empty() {
+            return Ok(());
+        }
+        self.check_writable()?;
+        let (mut job, answered) = self.new_job(Work::Pin(requests), Vec::new(), Origin::Forwarded, MIN_JOB_BYTES)?;
+        job.is_indivisible = true;
+        self.run(job, answered).await?.results.into_iter().try_for_each(|result| result.map(drop))
+    }
+
     /// Unpins one CID. Returns the removed pin and the log index of its removal. If other users or pin objects still
     /// need the pin, returns its new version.
     pub async fn unpin(&self, mut call: consensus::UnpinCall, origin: Origin) -> Result<(types::Pin, u64)> {
@@ -221,6 +234,11 @@ impl Coordinator {
     }
 
     async fn submit(&self, work: Work, key: Vec<u8>, origin: Origin, size_bytes: usize) -> Result<Answer> {
+        let (job, answered) = self.new_job(work, key, origin, size_bytes)?;
+        self.run(job, answered).await
+    }
+
+    fn new_job(&self, work: Work, key: Vec<u8>, origin: Origin, size_bytes: usize) -> Result<(Job, Answered)> {
         if key.len() > MAX_REQUEST_KEY_BYTES {
             return Err(Error::invalid(format!(
                 "request_key: {} bytes long, at most {MAX_REQUEST_KEY_BYTES} allowed",
@@ -228,10 +246,12 @@ impl Coordinator {
             )));
         }
         let reserved_bytes = size_bytes.clamp(MIN_JOB_BYTES, QUEUE_BYTES);
-        let full = || Error::new(Code::Exhausted, "too many requests are waiting for the leader; try again later");
         let permit = self.memory.clone().try_acquire_many_owned(reserved_bytes as u32).map_err(|_| full())?;
         let deadline = Instant::now() + self.leader_timeout(origin);
-        let (job, answered) = Job::new(work, key, origin, deadline, size_bytes, permit);
+        Ok(Job::new(work, key, origin, deadline, size_bytes, permit))
+    }
+
+    async fn run(&self, job: Job, answered: Answered) -> Result<Answer> {
         self.queue.try_send(job).map_err(|error| match error {
             TrySendError::Full(_) => full(),
             TrySendError::Closed(_) => Error::unavailable("this peer is stopping; nothing was changed"),
@@ -257,6 +277,10 @@ impl Coordinator {
         }
         Ok(())
     }
+}
+
+fn full() -> Error {
+    Error::new(Code::Exhausted, "too many requests are waiting for the leader; try again later")
 }
 
 /// Returns the result of a request for one operation, with its log index.

@@ -213,6 +213,7 @@ fn draft_pin(
         let (old, pin) = rows.object(replacing.replaced_id, replacing.replaced_cid(), requester)?;
         replace(&mut draft, old, pin, rows.other_labels.get(&old.id), context.now.seconds);
     }
+    draft.link = request.upload.as_ref().and_then(|upload| upload.link.clone());
     if let Some(upload) = &request.upload {
         draft.ends_reservation = ended_reservation(upload, facts)?;
     }

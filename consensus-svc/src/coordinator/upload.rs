@@ -55,6 +55,11 @@ async fn choose(cluster: &Cluster, allocator: &Allocator, request: AllocateCall)
 /// Removes from a pin request what a leader with an older release would refuse.
 pub(super) async fn adapt_to_older_members(cluster: &Cluster, request: &mut PinRequest) {
     let facts = cluster.state.facts();
+    if let Some(upload) = &mut request.upload
+        && !versions::all_have(&facts.peers, versions::LINK_RESULTS)
+    {
+        upload.link = None;
+    }
     if request.saved.is_some()
         && versions::check_members(&facts.settings, &facts.peers, versions::OWN_REQUESTS).is_err()
     {

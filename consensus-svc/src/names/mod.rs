@@ -12,11 +12,12 @@ mod records;
 mod settings;
 mod upkeep;
 
+use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
 use pinfold_common::model::names::{current, holder, key, no_such_name, pinned};
 use pinfold_common::model::pin::{PinOptions, PinRequest, check_requester};
 use pinfold_common::time::Timestamp;
@@ -30,7 +31,7 @@ use pinfold_proto::types::{Name, Requester};
 
 use self::decide::{Context, decide, subject};
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
-use crate::coordinator::{Coordinator, single};
+use crate::coordinator::Coordinator;
 use crate::pinset::names::Names;
 use crate::pinset::{Outcome, versions};
 use crate::space::charges;
@@ -264,10 +265,7 @@ impl Registry {
         let is_pinned = |cid: &CidBytes| {
             before.is_some_and(|before| factors(before) == factors(after) && pinned(before).any(|own| own == cid))
         };
-        for cid in pinned(after).filter(|cid| !is_pinned(cid)) {
-            self.pin(after, cid).await?;
-        }
-        Ok(())
+        self.pin(after, pinned(after).filter(|cid| !is_pinned(cid)).collect()).await
     }
 
     /// Pins the versions that are not pinned for this name.
@@ -275,27 +273,34 @@ impl Registry {
         for cid in pinned(name) {
             let pin = self.cluster.state.get(cid).await.map_err(unreadable)?;
             if !pin.is_some_and(|pin| pin.owners.contains(&holder(name).user)) {
-                self.pin(name, cid).await?;
+                self.pin(name, vec![cid]).await?;
             }
         }
         Ok(())
     }
 
-    /// The holders of the current version are preferred, because they have most of the blocks.
-    async fn pin(&self, name: &Name, cid: &CidBytes) -> Result<()> {
+    /// Changes no pin if one is refused. The holders of the current version are preferred, because they have most of the
+    /// blocks.
+    async fn pin(&self, name: &Name, cids: Vec<&CidBytes>) -> Result<()> {
         let previous = self.cluster.state.get(current(name)).await.map_err(unreadable)?;
+        let preferred = peers_from_bytes(&previous.unwrap_or_default().allocations)?;
         let options = PinOptions {
             name: name.name.clone(),
             replication_factor_min: name.replication_factor_min,
             replication_factor_max: name.replication_factor_max,
             ..PinOptions::default()
         };
-        let request = PinRequest { options, requester: Some(holder(name)), ..PinRequest::new(cid_from_bytes(cid)?) };
-        let mut request = pinfold_proto::types::PinRequest::from(request);
-        request.user_allocations = previous.map(|pin| pin.allocations).unwrap_or_default();
-        let answer = self.coordinator.pin(vec![request], Vec::new(), Origin::Forwarded).await?;
-        single(answer)?;
-        Ok(())
+        let mut seen = HashSet::new();
+        let mut requests = Vec::new();
+        for cid in cids.into_iter().filter(|cid| seen.insert(*cid)) {
+            requests.push(PinRequest {
+                options: options.clone(),
+                requester: Some(holder(name)),
+                user_allocations: preferred.clone(),
+                ..PinRequest::new(cid_from_bytes(cid)?)
+            });
+        }
+        self.coordinator.pin_together(requests).await
     }
 
     /// Writes a name whose revision is that of its previous state. Returns the log index.

@@ -381,6 +381,9 @@ fn put(view: &mut View, entry: &Entry, put: &storage::Put) -> Result<ItemOutcome
             objects::delete(view, ending.object);
         }
     }
+    if let Some(used) = &put.uses_link {
+        change_links(view, LinkChange::Use(used.as_ref().clone()));
+    }
     if let Some(object) = &put.object {
         objects::add(view, entry, object.as_ref().clone());
     }

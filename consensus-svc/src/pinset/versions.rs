@@ -55,6 +55,14 @@ pub const RESERVATIONS: u32 = pinfold_common::model::reservation::FIRST_VERSION;
 pub const KEY_NAMES: u32 = 6;
 /// Minor version of `UseLink`, `ForgetLinks` and `Upload.only_adds`.
 pub const UPLOAD_LINKS: u32 = 6;
+/// Minor version of `Upload.link` and `Put.uses_link`.
+pub const LINK_RESULTS: u32 = 7;
+/// Minor version of `Pin.root_holders`.
+pub const ROOT_HOLDERS: u32 = 7;
+
+fn has_root_holders(put: &storage::Put) -> bool {
+    put.pin.as_ref().is_some_and(|pin| !pin.root_holders.is_empty())
+}
 
 fn has_empty_version(name: &types::Name) -> bool {
     name.versions.iter().chain(&name.pending).chain(&name.previews).any(|version| version.is_empty)
@@ -151,6 +159,10 @@ fn has_user_limits(accounts: &types::Accounts) -> bool {
 /// Returns the minor version that a peer needs to apply this command.
 pub fn needed_by(command: &Kind) -> u32 {
     match command {
+        Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(|put| put.uses_link.is_some()) => {
+            LINK_RESULTS
+        }
+        Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_root_holders) => ROOT_HOLDERS,
         Kind::SetName(change) if change.value.as_ref().is_some_and(|name| !name.key_name.is_empty()) => KEY_NAMES,
         Kind::UseLink(_) | Kind::ForgetLinks(_) => UPLOAD_LINKS,
         Kind::SetReservations(_) => RESERVATIONS,

@@ -24,8 +24,17 @@ async fn use_as_leader(cluster: &Cluster, term: u64, call: UseLinkCall) -> Resul
     let UseLinkCall { id, expire_at_seconds, lineage, root, is_pinned } = call;
     // A restored or imported state lacks the records.
     let is_replaced = lineage != cluster.state.facts().lineage;
-    if is_replaced || expire_at_seconds < Timestamp::now().seconds - GRACE_SECONDS {
-        return Err(Error::new(Code::PermissionDenied, "the upload link has expired"));
+    let expired = || Error::new(Code::PermissionDenied, "the upload link has expired");
+    if is_replaced {
+        return Err(expired());
+    }
+    // The record of a pin never changes, so it needs no confirmation by a majority.
+    let recorded = cluster.state.link(&id, expire_at_seconds).await.map_err(unreadable)?;
+    if recorded.is_pinned {
+        return Ok(recorded);
+    }
+    if expire_at_seconds < Timestamp::now().seconds - GRACE_SECONDS {
+        return Err(expired());
     }
     let index = if root.is_empty() {
         cluster.raft.read_index_in_term(term).await?

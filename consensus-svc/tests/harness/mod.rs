@@ -30,6 +30,7 @@ use pinfold_proto::consensus::pin_stream_client::PinStreamClient;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::repin_client::RepinClient;
 use pinfold_proto::consensus::secret_client::SecretClient;
+use pinfold_proto::consensus::space_client::SpaceClient;
 use pinfold_proto::consensus::state_client::StateClient;
 use pinfold_proto::consensus::{PinCall, PinReply, StatusCall, StatusReply};
 use pinfold_proto::monitor::allocation_server::{Allocation, AllocationServer};
@@ -431,6 +432,10 @@ impl Peer {
 
     pub fn names(&self) -> NamesClient<Channel> {
         NamesClient::new(self.channel())
+    }
+
+    pub fn space(&self) -> SpaceClient<Channel> {
+        SpaceClient::new(self.channel())
     }
 
     pub fn accounts(&self) -> AccountsClient<Channel> {

@@ -126,7 +126,7 @@ async fn serve(
     call: Result<GetBlocks, Status>,
     replies: &mpsc::Sender<Vec<Result<BlockReply, Status>>>,
 ) -> Result<(), Status> {
-    let GetBlocks { cids, root, for_stranger, max_bytes } = call?;
+    let GetBlocks { cids, root, for_stranger, for_copy, max_bytes } = call?;
     optional_cid(&root)?;
     if cids.len() > MAX_CIDS {
         return Err(
@@ -138,14 +138,17 @@ async fn serve(
     let mut allowed_bytes = if max_bytes == 0 { u64::MAX } else { max_bytes };
     while !left.is_empty() && allowed_bytes > 0 {
         let mut run = shared.node.get_run(&left, reader).await.map_err(ConnectorError::from)?;
+        if run.contains(&None) && !root.is_empty() {
+            shared.tracker.verifier.suspect(CidBytes::of(&root));
+        }
+        if let Some(node) = shared.node.embedded().filter(|_| for_copy) {
+            node.add_cached(&left, &mut run).await;
+        }
         run.retain(|data| {
             let is_allowed = allowed_bytes > 0;
             allowed_bytes = allowed_bytes.saturating_sub(data.as_ref().map_or(0, Bytes::len) as u64);
             is_allowed
         });
-        if run.contains(&None) && !root.is_empty() {
-            shared.tracker.verifier.suspect(CidBytes::of(&root));
-        }
         let reply = |(cid, data): (Cid, Option<Bytes>)| {
             Ok(BlockReply { cid: cid.to_bytes(), found: data.is_some(), data: data.unwrap_or_default() })
         };

@@ -131,6 +131,13 @@ impl ClusterContent {
     }
 }
 
+/// Whether a denylist names a block by any of its CIDs. The hashes in older denylists include the codec, which whoever asks
+/// for the block can choose freely.
+pub fn is_denied(denylist: &Denylist, cid: &Cid) -> bool {
+    let documents = [codec::DAG_CBOR, codec::DAG_JSON].map(|codec| Cid::new_v1(codec, *cid.hash()));
+    equivalent_cids(cid).chain(documents).any(|cid| denylist.blocks(&cid))
+}
+
 #[async_trait]
 impl Content for ClusterContent {
     fn is_member(&self, node: &PeerId) -> bool {
@@ -138,9 +145,7 @@ impl Content for ClusterContent {
     }
 
     fn allows(&self, cid: &Cid) -> bool {
-        // The hashes in older denylists include the codec, which a stranger can choose freely.
-        let documents = [codec::DAG_CBOR, codec::DAG_JSON].map(|codec| Cid::new_v1(codec, *cid.hash()));
-        !equivalent_cids(cid).chain(documents).any(|cid| self.parts.denylist.blocks(&cid))
+        !is_denied(&self.parts.denylist, cid)
     }
 
     async fn sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {

@@ -348,12 +348,7 @@ async fn the_embedded_node_stores_pins_and_serves_blocks() {
     peer.pinset.put([peer.local_pin(&one)]);
     connector.until(&one, TrackerStatus::Pinned).await;
     assert_eq!(node.pin_state(&one).await.unwrap(), PinState::Recursive);
-    let ask = GetBlocks {
-        max_bytes: 0,
-        for_stranger: false,
-        root: Vec::new(),
-        cids: vec![one.to_bytes(), cid(2).to_bytes()],
-    };
+    let ask = GetBlocks { cids: vec![one.to_bytes(), cid(2).to_bytes()], ..GetBlocks::default() };
     let mut stream = connector.blocks().get(futures::stream::iter([ask])).await.unwrap().into_inner();
     let first = stream.message().await.unwrap().unwrap();
     assert_eq!((first.found, first.data.as_ref()), (true, data.as_slice()));

@@ -98,6 +98,7 @@ fn reason_of(error: &NodeError) -> Reason {
         NodeError::Timeout(_) => Reason::NodeTimeout,
         NodeError::Stalled(_) | NodeError::Busy(_) => Reason::Stalled,
         NodeError::Damaged(_) => Reason::Damaged,
+        NodeError::NoProviders(_) if error.is_denied() => Reason::Refused,
         NodeError::NoProviders(_) => Reason::NoProviders,
         NodeError::DiskFull(_) => Reason::DiskFull,
         NodeError::Refused(_) => Reason::Refused,

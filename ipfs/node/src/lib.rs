@@ -6,6 +6,7 @@
 mod cached;
 mod config;
 pub mod dag;
+mod denied;
 mod error;
 mod fetched;
 mod fill;
@@ -105,6 +106,8 @@ struct Inner {
     outside: Sources,
     /// All sources of pins: the cache, the other peers, and then those in `outside`.
     sources: Sources,
+    /// What must not come from `outside`, or from the cache.
+    denied: denied::Denied,
     /// Held while a collection runs that somebody has asked for.
     collecting: tokio::sync::Mutex<()>,
     /// Signals damage that is not repaired at once.
@@ -162,7 +165,10 @@ impl EmbeddedNode {
         if let Some(network) = &network {
             outside = vec![Arc::new(Race::new(outside, network.exchange()))];
         }
-        let cache = (config.cache_bytes > 0).then(|| Arc::new(cached::Cached(store.clone())) as Arc<dyn BlockExchange>);
+        let denied = denied::Denied::default();
+        outside = outside.into_iter().map(|source| denied.screen(source)).collect();
+        let cache = cached::Cached { store: store.clone(), denied: denied.clone() };
+        let cache = (config.cache_bytes > 0).then(|| Arc::new(cache) as Arc<dyn BlockExchange>);
         let all = cache.iter().chain(&exchanges).chain(&outside).cloned().collect();
 
         let inner = Arc::new(Inner {
@@ -176,6 +182,7 @@ impl EmbeddedNode {
             peers: Sources::new(exchanges),
             outside: Sources::new(outside),
             sources: Sources::new(all),
+            denied,
             collecting: tokio::sync::Mutex::new(()),
             lasting_damage: Notify::new(),
             running: Mutex::default(),

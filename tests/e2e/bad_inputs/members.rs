@@ -106,13 +106,13 @@ fn bad_requests() -> Vec<Row> {
         row(
             "257 blocks at once",
             "connector.v1.Blocks/Get",
-            connector::GetBlocks { max_bytes: 0, for_stranger: false, root: Vec::new(), cids: vec![cid(); 257] },
+            connector::GetBlocks { cids: vec![cid(); 257], ..Default::default() },
             "257 CIDs given",
         ),
         row(
             "a block without a CID",
             "connector.v1.Blocks/Get",
-            connector::GetBlocks { max_bytes: 0, for_stranger: false, root: Vec::new(), cids: vec![vec![]] },
+            connector::GetBlocks { cids: vec![vec![]], ..Default::default() },
             "cid",
         ),
         row(

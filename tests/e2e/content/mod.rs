@@ -2,6 +2,7 @@
 
 mod damage;
 mod disks;
+mod fetching;
 mod moves;
 mod removals;
 mod scrubbing;

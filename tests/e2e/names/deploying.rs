@@ -8,8 +8,8 @@ use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use serde_json::{Value, json};
 
-use super::{Folder, fails, publish, serves, state, visit};
-use crate::users::{as_ann, start};
+use super::{Folder, fails, publish, serves, state, visit, write_site};
+use crate::users::{ANN, as_ann, start};
 
 async fn everything(cluster: &TestCluster) -> (Value, Vec<String>) {
     (cluster.rest(0).get("/names").await.json(), cluster.rest(0).allocations().await.into_keys().collect())
@@ -55,6 +55,48 @@ async fn a_refused_deployment_changes_nothing() {
     let name = cluster.ctl_json(1, &["publish", "blog", empty.top(), "--site", "--force"]).await;
     assert_eq!((&name["site"], &name["versions"][0]["version"]), (&json!(true), &json!(3)));
     fails(&cluster, &["publish", "blog", forced.top()], "line 2").await;
+}
+
+/// The minimum number of copies of each pin.
+async fn copies(cluster: &TestCluster) -> Vec<Value> {
+    let request = Request::line("GET /allocations").header("Authorization", ANN);
+    let pins = request.send(&cluster.peer(0).api).await.unwrap().lines::<Value>();
+    pins.iter().map(|pin| pin["replication_factor_min"].clone()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_upload_of_a_kept_version_leaves_its_copies() {
+    let cluster = TestCluster::start(2).await;
+    let first = publish(&cluster, 0, "1", &["--replication=2"]).await;
+    publish(&cluster, 0, "2", &[]).await;
+    let folder = Folder::with(&[]);
+    write_site(&folder.path(""), "1");
+
+    let deploy = ["publish", "blog", folder.top(), "--replication=1"];
+    fails(&cluster, &[&deploy[..], &["--if-current", &first]].concat(), "nothing was published").await;
+    assert_eq!(copies(&cluster).await, [2, 2]);
+    assert_eq!(cluster.ctl_json(0, &deploy).await["cid"], first);
+    assert_eq!(copies(&cluster).await, [1, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_that_the_quota_allows_for_only_some_versions_are_given_to_none() {
+    let cluster = start(2).await;
+    as_ann(&cluster, 0, &["user", "set", "bob", "--quota", "3500kB"], "").await;
+    let as_bob = |arguments: &[&'static str]| [&["--basic-auth=bob:bob-password"], arguments].concat();
+    let folder = Folder::with(&[]);
+    for seed in [1, 2] {
+        std::fs::write(folder.path("file"), content::bytes(seed, 1_000_000)).unwrap();
+        let deploy = [&as_bob(&["publish", "--replication=1", "blog"])[..], &[folder.top()]].concat();
+        cluster.ctl_prints(0, &deploy).await;
+    }
+
+    fails(&cluster, &as_bob(&["name", "set", "blog", "--replication=2"]), "quota exceeded").await;
+    assert_eq!(copies(&cluster).await, [1, 1]);
+    let absent = content::absent_cid(1).to_string();
+    let deploy = [&as_bob(&["publish", "--replication=2", "blog"])[..], &[&absent]].concat();
+    fails(&cluster, &deploy, "quota exceeded").await;
+    assert_eq!(copies(&cluster).await, [1, 1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -83,7 +83,7 @@ impl Call<'_> {
     /// Answers only when the upload has ended, because pages cannot read trailers.
     pub(super) async fn upload_with_link(&self, body: Body) -> Result<Answer> {
         let credentials = &self.rest.access_control.credentials;
-        let link = self.link().await;
+        let link = self.link().await.and_then(Link::unexpired);
         let boundary = multipart::boundary(&self.parts.headers)?;
         let request_bytes = http_body::Body::size_hint(&body).lower();
         let body = revocable_request(body, link.as_ref().ok().and_then(|link| credentials.revocation(&link.user)));
@@ -98,7 +98,7 @@ impl Call<'_> {
             }
             Err(error) if error.code == Code::Rejected => Ok(respond::error_with_status(&error, StatusCode::CONFLICT)),
             // The end of the link may be the cause.
-            Err(error) => self.link().await.and(Err(error)),
+            Err(error) => self.link().await.and_then(Link::unexpired).and(Err(error)),
         }
     }
 }

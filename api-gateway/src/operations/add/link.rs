@@ -4,9 +4,10 @@
 //! because the first answer may have been lost.
 
 use std::collections::HashMap;
+use std::future::ready;
 use std::sync::{Arc, Weak};
 
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
 use pinfold_common::model::pin::{MAX_USER_ALLOCATIONS, PinOptions};
@@ -18,6 +19,7 @@ use pinfold_proto::Permission;
 use pinfold_proto::api::{CreateUploadLinkRequest, UploadLink};
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::{Consistency, PositionCall, UseLinkCall};
+use pinfold_proto::types::UsedLink;
 use tokio::sync::mpsc;
 
 use super::hash_only::HashOnly;
@@ -34,6 +36,8 @@ pub const PARAMETER: &str = "upload-link";
 pub const TOO_LARGE: &str = "the upload is larger than its link allows";
 /// What the paths and the headers of an upload may add to its maximum size.
 const MAX_OVERHEAD_BYTES: u64 = 4 << 20;
+/// Maximum total size of the text fields of a form.
+const MAX_FIELDS_BYTES: u64 = 1 << 20;
 /// Approximate size of a link in a folder, without its name.
 const ENTRY_BYTES: usize = 64;
 const DESCRIBED_ID_BYTES: usize = 6;
@@ -92,11 +96,11 @@ impl Operations {
     ) -> Result<Cid> {
         link.user.require_own(Permission::Pin).map_err(for_holder)?;
         let max_bytes = link.claims.terms.max_bytes;
-        if request_bytes > max_bytes.saturating_add(MAX_OVERHEAD_BYTES) {
+        if request_bytes > max_bytes.saturating_add(MAX_OVERHEAD_BYTES + MAX_FIELDS_BYTES) {
             return Err(too_large(max_bytes));
         }
         let attempt = self.link_attempts.begin(&link.id);
-        let uploading = self.store_for_link(link, request_bytes, only_files(limited(input, max_bytes)));
+        let uploading = self.store_for_link(link, request_bytes, limited(only_files(input), max_bytes));
         let replaced = || Err(Error::invalid("another upload with the same link has begun"));
         let uploaded = attempt.race(uploading).await.unwrap_or_else(replaced);
         let root = uploaded.as_ref().map(Cid::to_string).unwrap_or_default();
@@ -136,7 +140,8 @@ impl Operations {
         let context = self.uploads.for_next_upload(&link.user);
 
         let earlier = context.target.use_link(identity.clone()).await?;
-        if earlier.is_pinned {
+        // The first attempt may have failed after its pin, because its destinations had lost the blocks.
+        if earlier.is_pinned && !self.lacks_content(&link.user, &cid_from_bytes(&earlier.root)?).await {
             // The issuer may have removed the pin since, and it must not come back.
             let context = AddContext { target: Arc::new(HashOnly), ..context };
             let root = add_silently(&context, AddParams { no_pin: true, ..params }, input).await?;
@@ -146,6 +151,7 @@ impl Operations {
             self.cancel_attempts(&link.user, &params.description).await?;
         }
         let root = add_silently(&context, AddParams { link: Some(identity.clone()), ..params }, input).await?;
+        // The log entry of the pin has recorded this already, unless a member runs 0.5.0.
         context.target.use_link(UseLinkCall { root: root.to_bytes(), is_pinned: true, ..identity }).await?;
         Ok(root)
     }
@@ -154,6 +160,10 @@ impl Operations {
 fn identity_of(link: &Link) -> UseLinkCall {
     let Claims { expire_at_seconds, lineage, .. } = link.claims;
     UseLinkCall { id: link.id.clone(), expire_at_seconds, lineage, ..UseLinkCall::default() }
+}
+
+pub(super) fn as_used(link: &UseLinkCall) -> UsedLink {
+    UsedLink { id: link.id.clone(), expire_at_seconds: link.expire_at_seconds }
 }
 
 /// Binds a link to the root of its upload. `others` are further roots.
@@ -237,11 +247,24 @@ fn limited(
 /// Leaves out the parts of a form that have no file name: its text fields, and inputs in which no file was chosen.
 fn only_files(input: impl Stream<Item = Result<Input>> + Unpin) -> impl Stream<Item = Result<Input>> + Unpin {
     let mut has_name = true;
-    input.filter(move |input| {
-        if let Ok(Input::Directory { path, .. } | Input::File { path, .. } | Input::Symlink { path, .. }) = input {
-            has_name = !path.is_empty();
+    let mut field_bytes = 0;
+    input.try_filter_map(move |input| {
+        let bytes = match &input {
+            Input::Directory { path, .. } | Input::File { path, .. } | Input::Symlink { path, .. } => {
+                has_name = !path.is_empty();
+                ENTRY_BYTES
+            }
+            Input::Data(data) => data.len(),
+            Input::EndOfFile => 0,
+        };
+        if has_name {
+            return ready(Ok(Some(input)));
         }
-        std::future::ready(has_name || input.is_err())
+        field_bytes += bytes as u64;
+        if field_bytes > MAX_FIELDS_BYTES {
+            return ready(Err(Error::invalid(format!("{TOO_LARGE}: {MAX_FIELDS_BYTES} bytes of text fields"))));
+        }
+        ready(Ok(None))
     })
 }
 

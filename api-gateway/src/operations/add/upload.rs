@@ -391,6 +391,7 @@ impl<'a> Upload<'a> {
             receivers: receivers.iter().map(|receiver| receiver.peer.to_bytes()).collect(),
             complete,
             only_adds: self.params.link.is_some(),
+            link: self.params.link.as_ref().map(super::link::as_used),
             measured: is_counted || dag_bytes.is_some(),
             size_bytes: dag_bytes.unwrap_or((self.size.bytes + self.skipped_bytes) / (roots.len() as u64 + 1)),
             ..self.reservation.as_ref().map(Reservation::for_pin).unwrap_or_default()

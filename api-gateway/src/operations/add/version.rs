@@ -8,7 +8,7 @@ use pinfold_common::model::names::{current, holder};
 use pinfold_common::model::pin::PinOptions;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::Consistency;
-use pinfold_proto::types::Name;
+use pinfold_proto::types::{Kept, Name};
 use tokio::sync::mpsc;
 
 use super::upload::{Dag, Upload};
@@ -37,6 +37,8 @@ pub async fn params(cluster: &Cluster, name: &Name) -> Result<AddParams> {
     Ok(AddParams {
         pin,
         shape: Shape { profile: Profile::V1Of2025, chunker: Profile::V1Of2025.chunker("")?, ..Shape::default() },
+        // The root may be a version already. Its copies change only when the leader accepts the deployment.
+        kept: Kept { replication_factor_min: true, replication_factor_max: true, ..Kept::default() },
         holder: Some(holder(name)),
         placing: Placing {
             preferred_peers: peers_from_bytes(&previous.allocations)?,

@@ -506,7 +506,7 @@ pub const KEYS: &[Key] = keys! {
     /// path from DNS.
     "ipfs.gateway.sites", Map, "{}", Hidden;
     /// Denylists: files in the compact denylist format that list the content to block, in the gateway and on the IPFS
-    /// network. Paths are relative to the peer's folder.
+    /// network. The embedded node does not fetch it for pins either. Paths are relative to the peer's folder.
     "ipfs.gateway.denylists", Texts, "[]", Hidden;
     /// File with the certificate chain in PEM format, relative to the peer's folder. If the file changes, the new
     /// certificate is loaded automatically.

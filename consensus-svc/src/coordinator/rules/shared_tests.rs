@@ -2,6 +2,7 @@
 
 use pinfold_common::PeerId;
 use pinfold_common::ids::peers_to_bytes;
+use pinfold_common::model::requests::keeps_root;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::ids::PeerBytes;
@@ -280,4 +281,20 @@ fn a_direct_pin_that_becomes_recursive_has_not_been_stored() {
     let stored = types::Pin { stored: true, ..after(&[direct(plain("ann"))]) };
     assert!(decided(&direct(plain("bob")), Some(stored.clone()), None).unwrap().stored);
     assert!(!decided(&plain("bob"), Some(stored), None).unwrap().stored);
+}
+
+#[test]
+fn the_holders_of_a_direct_pin_keep_only_its_root_until_it_is_direct_again() {
+    let lists = |pin: &types::Pin| [&pin.allocations, &pin.leaving, &pin.root_holders].map(|list| numbers(list));
+    let eve = after(&[direct(copies(plain("eve"), 3))]);
+    let by_cid = decided(&copies(plain("bob"), 1), Some(eve.clone()), None).unwrap();
+    assert_eq!(lists(&by_cid), [vec![1], vec![], vec![2, 3]]);
+    let again = decided(&uploaded(copies(plain("bob"), 1), &[2]), Some(by_cid), None).unwrap();
+    assert_eq!(lists(&again), [vec![1], vec![2], vec![3]], "a receiver has all blocks");
+
+    let elsewhere = PinRequest { user_allocations: vec![peer(4)], ..uploaded(copies(plain("bob"), 1), &[4]) };
+    let moved = after(&[direct(copies(plain("eve"), 1)), elsewhere]);
+    assert_eq!(lists(&moved), [vec![4], vec![], vec![1]]);
+    assert_eq!([1, 2].map(|number| keeps_root(&moved, &peer(number).to_bytes().into())), [true, false]);
+    assert_eq!(lists(&unpinned(moved, "bob").unwrap().unwrap()), [vec![4], vec![1], vec![]]);
 }

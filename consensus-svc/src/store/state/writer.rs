@@ -480,7 +480,8 @@ fn only_creates_pins(record: &Record) -> bool {
     let Payload::Command(proposal) = &record.payload else { return false };
     let command = &proposal.command;
     let is_new = |put: &storage::Put| {
-        put.expected_revision == 0 && put.request_key.is_empty() && put.replaced.is_none() && put.ends_reservation == 0
+        let changes_more = put.replaced.is_some() || put.ends_reservation != 0 || put.uses_link.is_some();
+        put.expected_revision == 0 && put.request_key.is_empty() && !changes_more
     };
     match &command.command {
         Some(Kind::PutMany(many) | Kind::PutObjects(many)) => many.puts.iter().all(is_new),

@@ -308,7 +308,8 @@ fn advice(status: TrackerStatus, reason: Reason) -> &'static str {
         }
         Reason::QueueFull => "wait, or raise pin_tracker.stateless.max_pin_queue_size",
         Reason::Refused => {
-            "see the error: the IPFS node does not support the codec or hash of the CID, or the pin options"
+            "see the error: a denylist blocks the content, or the IPFS node does not support the codec or hash of the \
+             CID, or the pin options"
         }
         Reason::OverQuota => {
             "remove this pin or others, or ask an administrator for a larger quota; then run `ctl recover <cid>`"

@@ -3,7 +3,7 @@
 use ipfs_unixfs::is_leaf;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::PinMode;
-use pinfold_common::model::requests::has_root_everywhere;
+use pinfold_common::model::requests::{is_direct, keeps_root};
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::{self, Reason};
@@ -104,11 +104,11 @@ pub struct Item {
 }
 
 impl Item {
-    /// Whether this peer is no holder of a recursive pin, but keeps its root block for a direct request.
+    /// Whether this peer is no holder of a recursive pin, but keeps its root block.
     pub fn keeps_only_root(&self) -> bool {
         self.mode == PinMode::Direct
             && self.assignment == Assignment::Local
-            && types::Pin::decode(self.pin.as_slice()).is_ok_and(|pin| has_root_everywhere(&pin))
+            && types::Pin::decode(self.pin.as_slice()).is_ok_and(|pin| !is_direct(pin.max_depth))
     }
 
     /// Whether the content is a single block, which needs no long transfer.
@@ -165,7 +165,7 @@ impl PinsetEntry {
         } else {
             Assignment::Remote
         };
-        let keeps_only_root = assignment == Assignment::Remote && has_root_everywhere(pin);
+        let keeps_only_root = assignment == Assignment::Remote && keeps_root(pin, own);
         PinsetEntry {
             cid: pin.cid().clone(),
             revision: pin.revision,

@@ -24,7 +24,8 @@ pub fn advice(peer: &PeerStatus) -> &'static str {
         Reason::DiskFull => "Free disk space on this peer, or add another peer. Retries are automatic.",
         Reason::QueueFull => "No action is needed. This peer has many other pins to fetch first.",
         Reason::Refused => {
-            "The IPFS node does not support this CID or these options. See the error message for details."
+            "A denylist blocks the content, or the IPFS node does not support this CID or these options. See the error \
+             message for details."
         }
         Reason::OverQuota => "Remove this pin or others, or ask an administrator for a larger quota. Then try again.",
         Reason::Damaged => {
