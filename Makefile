@@ -34,8 +34,8 @@ release:
 
 # Check the formatting, run Clippy and the linters for scripts, and check the licenses, sources and versions of all
 # dependencies (deny.toml). Known vulnerabilities are checked too if `make check-advisories` has downloaded their
-# database. The fuzz targets get the library versions and the target folder of the workspace, so that Clippy can reuse
-# its results.
+# database. The fuzz targets get the library versions, the features and the target folder of the workspace, so that
+# Clippy reuses its results for all libraries of others.
 ADVISORIES = $(if $(wildcard $(or $(CARGO_HOME),$(HOME)/.cargo)/advisory-dbs/*/crates),advisories)
 check:
 	$(CARGO) fmt --all --check
@@ -132,8 +132,9 @@ bench-failover:
 	target/lto/bench --failover $(FAILOVER) $(BENCH)
 	$(CARGO) test --locked --profile lto -p monitor-svc --lib -- --ignored --nocapture --test-threads=1
 
-# Run all fault tests with a new random seed, the whole simulation, the whole damage sweep, and the large variants of
-# other tests. PINFOLD_CHAOS_SEED=n repeats a run; FAULT=name selects tests, as ONLY does.
+# Run all fault tests and an hour of the reference model with a new random seed, the whole simulation, the whole damage
+# sweep, the most expensive other tests, and the large variants of tests.
+# PINFOLD_CHAOS_SEED=n repeats a run; FAULT=name selects tests, as ONLY does.
 chaos: build-tests
 	PINFOLD_CHAOS=all PINFOLD_CHAOS_SEED=$(or $(PINFOLD_CHAOS_SEED),$(shell date +%s)) PINFOLD_SIMULATIONS=10000 \
 	  $(RUN_TESTS) $(addprefix --only=,$(FAULT)) $(FOR_HOURS) chaos

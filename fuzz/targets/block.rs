@@ -7,9 +7,9 @@ use bytes::Bytes;
 use ipfs_unixfs::car::unixfs_size;
 use ipfs_unixfs::path::follow;
 use ipfs_unixfs::{Block, Entity, EntityKind, Verified, codec, convert, is_identity, links, stored_links};
-use libfuzzer_sys::fuzz_target;
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::Cid;
+use pinfold_fuzz::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
     let Some((choice, data)) = data.split_first() else { return };

@@ -5,7 +5,7 @@
 use api_gateway::add::{AddParams, Format, Input};
 use bytes::Bytes;
 use ipfs_unixfs::Attributes;
-use libfuzzer_sys::fuzz_target;
+use pinfold_fuzz::fuzz_target;
 use pinfold_fuzz::upload::upload;
 
 fuzz_target!(|data: &[u8]| {

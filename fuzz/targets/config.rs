@@ -4,9 +4,9 @@
 
 use std::sync::LazyLock;
 
-use libfuzzer_sys::fuzz_target;
 use pinfold_common::config::{Args, FILE_NAME, File};
 use pinfold_common::security::identity::Identity;
+use pinfold_fuzz::fuzz_target;
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::LazyLock;
 
 use http::{HeaderValue, Request};
-use libfuzzer_sys::fuzz_target;
 use pinfold_common::config::File;
+use pinfold_fuzz::fuzz_target;
 use pinfold_http::TrustedProxies;
 use serde_json::json;
 

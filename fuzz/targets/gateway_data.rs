@@ -9,11 +9,11 @@ use ipfs_gateway::DenylistRules;
 use ipfs_network::ipns::Record as IpnsRecord;
 use ipfs_network::routers::{Layout, Records, gateway_url};
 use ipfs_site::redirects::{Dialect, Matching, Redirects};
-use libfuzzer_sys::fuzz_target;
 use libp2p_identity::Keypair;
 use pinfold_common::Cid;
 use pinfold_common::ids::parse_cid;
 use pinfold_common::time::Timestamp;
+use pinfold_fuzz::fuzz_target;
 use prost::encoding::encode_varint;
 
 static KEY: LazyLock<Keypair> = LazyLock::new(Keypair::generate_ed25519);

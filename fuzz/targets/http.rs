@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
+use pinfold_fuzz::fuzz_target;
 use pinfold_http::framing::{Body, Chunk, Head, Progress, parse_head};
 
 /// Returns the position at which each valid request ends, and whether an invalid one follows.

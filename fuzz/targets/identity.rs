@@ -4,9 +4,9 @@
 
 use std::sync::LazyLock;
 
-use libfuzzer_sys::fuzz_target;
 use pinfold_common::security::identity::{IDENTITY_FILE, Identity};
 use pinfold_common::security::tls::{ClusterSecret, ServiceKind, Tls};
+use pinfold_fuzz::fuzz_target;
 use tempfile::TempDir;
 
 static FOLDER: LazyLock<TempDir> = LazyLock::new(|| TempDir::new().expect("a folder"));

@@ -3,11 +3,11 @@
 
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
 use multiaddr::Multiaddr;
 use pinfold_common::address::parse_multiaddr;
 use pinfold_common::ids::{cid_from_bytes, parse_cid, parse_peer_id, peer_from_bytes, peer_id_base36};
 use pinfold_common::security::invitation::Invitation;
+use pinfold_fuzz::fuzz_target;
 use pinfold_proto::types;
 use prost::Message as _;
 

@@ -2,10 +2,10 @@
 
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
 use pinfold_common::formats::export::Pins;
 use pinfold_common::model::factors::Factors;
 use pinfold_common::model::pin::Pin;
+use pinfold_fuzz::fuzz_target;
 use pinfold_proto::types;
 
 fuzz_target!(|data: &[u8]| {

@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
 use pinfold_common::query::{Plus, unescape};
+use pinfold_fuzz::fuzz_target;
 use pinfold_fuzz::{gateway, peer};
 
 /// Requests that contain this text are skipped, because IPNS names can cause DNS look-ups.

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use ipfs_network::swarm::{Contact, Route, Trust, identify, ip_of, reach, relay};
 use ipfs_network::{SwarmKey, bitswap, dht};
-use libfuzzer_sys::fuzz_target;
+use pinfold_fuzz::fuzz_target;
 use prost::Message as _;
 
 fn check(contact: &Contact) {

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use consensus_svc::pinset::{View, apply, cids_of, keys_of};
 use consensus_svc::store::{Payload, Record};
-use libfuzzer_sys::fuzz_target;
+use pinfold_fuzz::fuzz_target;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 

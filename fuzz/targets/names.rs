@@ -2,9 +2,9 @@
 
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
 use pinfold_common::formats::shared_list::Reader;
 use pinfold_common::model::names::{key, parse_followed};
+use pinfold_fuzz::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
     let read = |size: usize| {

@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use libfuzzer_sys::fuzz_target;
+use pinfold_fuzz::fuzz_target;
 use pinfold_fuzz::grpc;
 use pinfold_fuzz::peer::{self, Sender};
 use pinfold_proto::Audience;

@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
+use pinfold_fuzz::fuzz_target;
 use pinfold_fuzz::gateway::{self, Port};
 use serde_json::Value;
 

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use axum::body::Body;
 use http::header::CONTENT_TYPE;
 use http::{Request, StatusCode, Version};
-use libfuzzer_sys::fuzz_target;
+use pinfold_fuzz::fuzz_target;
 use pinfold_fuzz::gateway::{self, Port};
 use pinfold_fuzz::grpc;
 use pinfold_proto::Audience;

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use http::Response;
 use http::header::{CONTENT_TYPE, LOCATION};
-use libfuzzer_sys::fuzz_target;
+use pinfold_fuzz::fuzz_target;
 use pinfold_fuzz::gateway::{self, Port};
 use serde_json::Value;
 

@@ -10,9 +10,9 @@
 use api_gateway::add::{AddParams, Format, Input, Reports, Shape, clean_name};
 use bytes::Bytes;
 use ipfs_unixfs::{Attributes, Chunker, Layout};
-use libfuzzer_sys::fuzz_target;
 use pinfold_common::Result;
 use pinfold_common::query::Query;
+use pinfold_fuzz::fuzz_target;
 use pinfold_fuzz::upload::upload;
 
 fn params(query: &Query) -> Result<AddParams> {
