@@ -18,6 +18,8 @@ jobs:
       CARGO_INCREMENTAL: 0
     steps:
       - uses: actions/checkout@v5
+      # Keeps the downloaded and compiled dependencies, until Rust or Cargo.lock changes.
+      - uses: Swatinem/rust-cache@v2
       - run: make test
 
   # `make check` and `make test-full`. They need Debian's packages, namespaces and loop devices.
@@ -32,6 +34,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
+      - uses: Swatinem/rust-cache@v2
+        with:
+          shared-key: container
       - run: bash .ci/run
       - uses: actions/upload-artifact@v5
         if: failure()

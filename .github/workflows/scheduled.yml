@@ -21,18 +21,25 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
+      # Keeps the compiled cargo-deny.
+      - uses: Swatinem/rust-cache@v2
       - run: cargo install cargo-deny --locked
       - run: make check-advisories
 
   chaos:
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 360
     container:
       image: rust:1.95-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
+      # Reads the cache of the job `full` in ci.yml.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          shared-key: container
+          save-if: false
       - shell: bash
         run: |
           PINFOLD_CHAOS=all source .ci/install.sh
