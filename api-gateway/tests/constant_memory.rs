@@ -70,6 +70,7 @@ impl Target for DiscardingTarget {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn a_gigabyte_is_imported_in_constant_memory_with_the_cid_of_kubo() {
     let vectors: Vec<FileVector> = serde_json::from_str(include_str!("../../tests/testdata/cids/files.json")).unwrap();
     let large: Vec<FileVector> = vectors.into_iter().filter(|vector| vector.bytes >= MIN_VECTOR_BYTES).collect();

@@ -1,5 +1,5 @@
 //! Generates tests/requirements.md from the guarantees in tests/guarantees.txt and the marks on the tests. A test is
-//! either a function in a source file, or a script that `make test-full` runs.
+//! either a function in a source file, or a script that `make test-full` or `make chaos` runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -32,7 +32,7 @@ Each guarantee has a test that runs in CI, or that [allowed-skips.txt](allowed-s
 
 This page is generated; do not edit it. The guarantees are in [guarantees.txt](guarantees.txt). An ID never changes,
 and missing numbers are not in use. A test names the guarantees that it checks in a mark: `// guarantees: A2, A3` above
-`#[test]`, or `# guarantees: B1` in a script that `make test-full` runs. After a change to either, run:
+`#[test]`, or `# guarantees: B1` in a script. After a change to either, run:
 
 ```
 UPDATE_DOCS=1 make test ONLY=promises
@@ -73,20 +73,22 @@ fn marks(file: &str, text: &str, tiers: &str) -> Vec<Mark> {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let mark = |(at, line): (usize, &&str)| {
         let ids = line.strip_prefix(prefix)?.split(',').map(|id| id.trim().to_owned()).collect();
-        let test = if is_script {
-            runs(tiers, file).then(|| format!("`{file}`"))
-        } else {
-            test_function(file, &lines[at + 1..])
-        };
+        let test = if is_script { test_script(file, tiers) } else { test_function(file, &lines[at + 1..]) };
         Some(Mark { position: format!("{file}:{}", at + 1), ids, test })
     };
     lines.iter().enumerate().filter_map(mark).collect()
 }
 
-/// Whether `make test-full` runs a script.
-fn runs(tiers: &str, script: &str) -> bool {
-    let section = tiers.lines().skip_while(|line| *line != "[full]").skip(1);
-    section.take_while(|line| !line.starts_with('[')).any(|line| line == script)
+/// The script as the page shows it, if `make test-full` or `make chaos` runs it.
+fn test_script(script: &str, tiers: &str) -> Option<String> {
+    let is_in = |heading: &str| {
+        let section = tiers.lines().skip_while(|line| *line != heading).skip(1);
+        section.take_while(|line| !line.starts_with('[')).any(|line| line == script)
+    };
+    if is_in("[full]") {
+        return Some(format!("`{script}`"));
+    }
+    is_in("[chaos]").then(|| format!("`{script}`{ONLY_IN_CHAOS}"))
 }
 
 /// The test function with which these lines start. An ignored one counts only if another target runs it.
@@ -210,4 +212,6 @@ fn a_guarantee_needs_a_test_that_ci_runs() {
     let text = "// guarantees: A1\n#[test]\n#[ignore = \"make chaos\"]\nfn holds() {}";
     let errors = list("## Pins\n- **A1** One.", &marks("a.rs", text, "")).unwrap_err();
     assert_eq!(errors, ["A1 has no test in `make test-full`"]);
+    let script = marks("a.sh", "# guarantees: A1", "[chaos]\na.sh");
+    assert_eq!(list("## Pins\n- **A1** One.", &script).unwrap_err(), errors);
 }

@@ -179,6 +179,7 @@ impl Fleet {
 }
 
 #[test]
+#[ignore = "slow; run it with make chaos"]
 fn new_pins_fill_the_peers_evenly_and_rebalancing_relieves_them_with_few_moves() {
     for seed in 0..2 {
         let mut fleet = Fleet::new(seed);

@@ -30,6 +30,7 @@ async fn assert_has_copy(sites: &Sites, site: usize, cid: &str, name: &str) {
 
 // guarantees: C6
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn far_peers_accept_pins_on_a_full_line_and_an_upload_survives_an_outage() {
     if !needs::are_met(&NEEDS) {
         return;

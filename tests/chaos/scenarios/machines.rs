@@ -147,6 +147,7 @@ async fn machines_form_a_cluster_with_an_invitation() {
 /// The `service.json` of IPFS Cluster contains a single address for connections between peers. The peer must derive the
 /// addresses of all its services from it.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn machines_form_a_cluster_with_the_configuration_of_ipfs_cluster() {
     if !needs::are_met(&NEEDS) {
         return;

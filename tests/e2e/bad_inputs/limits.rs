@@ -58,6 +58,7 @@ async fn begin_upload(authority: &str, names: impl Iterator<Item = String> + Sen
 
 // guarantees: S10
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn the_memory_of_an_upload_depends_on_its_size_and_is_returned() {
     let cluster = TestCluster::start(1).await;
     let checks = RefusalChecks::new(&cluster);

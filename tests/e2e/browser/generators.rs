@@ -41,6 +41,7 @@ async fn shows(tab: &mut Tab, text: &str) {
 const IS_RED: &str = "getComputedStyle(document.body).color === 'rgb(200, 0, 0)'";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn an_application_of_vite_works_at_each_of_its_routes() {
     if !needs::are_met(&[Need::Chromium, Need::Vite]) {
         return;
@@ -71,6 +72,7 @@ async fn an_application_of_vite_works_at_each_of_its_routes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn the_pages_of_astro_link_to_each_other_without_extensions() {
     if !needs::are_met(&[Need::Chromium, Need::Astro]) {
         return;
@@ -98,6 +100,7 @@ async fn the_pages_of_astro_link_to_each_other_without_extensions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn a_manual_of_mkdocs_can_be_searched() {
     if !needs::are_met(&[Need::Chromium, Need::MkDocs]) {
         return;

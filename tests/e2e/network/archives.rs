@@ -84,6 +84,7 @@ async fn record(node: &KuboNode, link: &str) -> Option<(String, i64)> {
 
 // guarantees: Y4
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn an_archive_comes_back_from_three_partial_mirrors() {
     let name = "network::archives::an_archive_comes_back_from_three_partial_mirrors";
     let Some(internet) = Internet::enter(name, &[Need::Kubo]) else { return };
@@ -227,6 +228,7 @@ async fn a_partial_mirror_follows_new_versions_and_keeps_its_parts_when_the_sour
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn a_mirror_splits_its_folder_for_less_space_and_follows_a_change_in_every_part() {
     let name = "network::archives::a_mirror_splits_its_folder_for_less_space_and_follows_a_change_in_every_part";
     let Some(internet) = Internet::enter(name, &[Need::Kubo]) else { return };

@@ -35,6 +35,7 @@ async fn wait_for_disks(cluster: &TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn a_large_new_disk_relieves_full_ones() {
     let cluster = with_disks_of(2, 60 * MB).await;
     for number in 0..50 {
@@ -93,6 +94,7 @@ async fn a_pin_that_turns_out_too_large_for_its_peer_goes_to_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
 async fn a_pin_moves_on_request_within_a_limit_that_can_change_meanwhile() {
     let cluster = with_disks_of(2, 1000 * MB).await;
     let [first, second] = [0, 1].map(|at| cluster.peer(at).peer_id.to_string());

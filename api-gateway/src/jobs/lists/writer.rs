@@ -70,6 +70,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; run it with make chaos"]
     fn a_change_of_one_pin_among_a_million_rewrites_a_few_blocks() {
         let before: HashSet<Cid> = write(0..1_000_000).iter().map(|block| block.cid).collect();
         // The worst case is a pin that ends a block.
