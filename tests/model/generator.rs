@@ -1,0 +1,173 @@
+//! Turns a seed into a history. Each history has its own weights for the kinds of operation, and leaves some kinds out,
+//! so that rare combinations are frequent in some histories ("swarm testing").
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+
+use crate::expectations::Expectation;
+use crate::files::{Content, File, LEAF_BYTES, Mode};
+use crate::model::{Model, ROOMY_QUOTA_BYTES};
+use crate::operations::{Cut, History, Name, Operation, Outcome, Route, Setup, Step, User};
+
+const STEPS: usize = 40;
+/// Maximum attempts to find an operation of the chosen kind that has something to act on.
+const ATTEMPTS: usize = 8;
+/// Quotas and disks are multiples of this size. The extra bytes leave room for the roots.
+const UNIT_BYTES: u64 = LEAF_BYTES as u64 + 1000;
+
+type Kind = fn(&mut Dice) -> Operation;
+
+/// Each kind of operation with its usual weight.
+const KINDS: [(u32, Kind); 25] = [
+    (8, Dice::add),
+    (14, Dice::store),
+    (3, |dice| Operation::AddByLink {
+        user: dice.user(),
+        file: dice.file(),
+        copies: dice.copies(),
+        fits_link: dice.chance(0.7),
+    }),
+    (1, |dice| Operation::AddPartly {
+        user: dice.user(),
+        copies: dice.copies(),
+        cut: dice.pick(&[Cut::Disconnect, Cut::Kill, Cut::Cancel]),
+    }),
+    (2, |dice| Operation::CancelUploads { user: dice.user() }),
+    (9, |dice| Operation::Pin { user: dice.user(), content: dice.content(), copies: dice.copies() }),
+    (7, |dice| Operation::Unpin { user: dice.user(), file: dice.file() }),
+    (5, |dice| Operation::Purge { user: Some(dice.user()), file: dice.file() }),
+    (2, |dice| Operation::Purge { user: None, file: dice.file() }),
+    (6, |dice| Operation::Undo { user: dice.user(), file: dice.file(), by_admin: dice.chance(0.25) }),
+    (8, |dice| Operation::Deploy {
+        user: dice.user(),
+        name: dice.pick(&Name::ALL),
+        file: dice.file(),
+        uploads: dice.chance(0.6),
+    }),
+    (3, |dice| Operation::Rollback { user: dice.user(), name: dice.pick(&Name::ALL) }),
+    (2, |dice| Operation::RemoveName { user: dice.user(), name: dice.pick(&Name::ALL) }),
+    (5, |dice| Operation::SetQuota { user: dice.user(), bytes: dice.quota() }),
+    (2, |dice| Operation::RemoveUser { user: dice.user(), with_pins: dice.chance(0.7) }),
+    (12, |dice| Operation::CreateUser { user: dice.user() }),
+    (5, |_| Operation::Collect),
+    (1, |dice| Operation::RemoveBlock { file: dice.file() }),
+    (1, |_| Operation::BackUpContent),
+    (4, |_| Operation::RestoreContent),
+    (2, |_| Operation::BackUpPinset),
+    (2, |_| Operation::RestorePinset),
+    (1, |_| Operation::Kill),
+    (2, |_| Operation::Rebuild),
+    (2, |_| Operation::TakeAway),
+];
+
+pub fn history(seed: u64) -> History {
+    // Consecutive seeds go through all kinds of cluster.
+    let mut setup = Setup { peers: 1 + (seed % 3) as usize, as_kubo: seed.is_multiple_of(2), disk_bytes: None };
+    let mut rng = StdRng::seed_from_u64(seed);
+    if seed % 5 >= 3 {
+        setup.disk_bytes = Some(rng.random_range(6..=10) * UNIT_BYTES);
+    }
+    let mut dice = Dice { rng, setup, last_file: File::LARGE, last_user: User::Ann };
+    dice.last_file = dice.new_file();
+    let kinds = KINDS.map(|(weight, kind)| (weight * dice.pick(&[0, 1, 1, 1, 3]), kind));
+
+    // This model assumes the likely outcomes. It only serves to choose operations that have something to act on.
+    let mut model = Model::new(setup);
+    let mut steps = Vec::new();
+    while steps.len() < STEPS {
+        let mut kind = kinds.choose_weighted(&mut dice.rng, |(weight, _)| *weight).expect("a weight above 0").1;
+        if dice.chance(0.1) {
+            // Without uploads and users, a history could not go on.
+            kind = dice.pick::<Kind>(&[Dice::add, Dice::store, |dice| Operation::CreateUser { user: dice.user() }]);
+        }
+        if let Some((step, next)) = (0..ATTEMPTS).find_map(|_| dice.step(kind, &model)) {
+            steps.push(step);
+            model = next;
+        }
+    }
+    steps.push(Step { peer: 0, operation: Operation::AwaitCleanup });
+    steps.push(Step { peer: 0, operation: Operation::Collect });
+    History { setup, steps }
+}
+
+struct Dice {
+    rng: StdRng,
+    setup: Setup,
+    /// Operations often continue with the previous file and user, because faults lie where two operations meet.
+    last_file: File,
+    last_user: User,
+}
+
+impl Dice {
+    /// Returns a step with the model after it. Most steps that would be refused or change nothing are dropped.
+    fn step(&mut self, kind: Kind, model: &Model) -> Option<(Step, Model)> {
+        let step = Step { peer: self.rng.random_range(0..self.setup.peers), operation: kind(self) };
+        let mut next = model.clone();
+        let ends_absence = next.prepare_for(step.operation).is_some();
+        let outcome = match next.expectation(step) {
+            Expectation::Skip => return None,
+            Expectation::Refusal => Outcome::Refused(String::new()),
+            Expectation::Success | Expectation::Either => Outcome::Done,
+        };
+        next.apply(step, &outcome);
+        let state = |model: &Model| format!("{:?}", Model { fetching: None, ..model.clone() });
+        let is_dull = state(&next) == state(model) && !matches!(step.operation, Operation::Kill | Operation::Rebuild);
+        (!(is_dull || ends_absence) || self.chance(0.04)).then_some((step, next))
+    }
+    fn chance(&mut self, probability: f64) -> bool {
+        self.rng.random_bool(probability)
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        *choices.choose(&mut self.rng).expect("a choice")
+    }
+
+    fn user(&mut self) -> User {
+        if self.chance(0.6) {
+            self.last_user = self.pick(&User::ALL);
+        }
+        self.last_user
+    }
+
+    fn file(&mut self) -> File {
+        if self.chance(0.4) {
+            self.last_file = self.new_file();
+        }
+        self.last_file
+    }
+
+    fn new_file(&mut self) -> File {
+        if self.chance(0.04) { File::LARGE } else { self.pick(&File::small().collect::<Vec<_>>()) }
+    }
+
+    fn content(&mut self) -> Content {
+        let mode = if self.chance(0.25) { Mode::Direct } else { Mode::Recursive };
+        Content { file: self.file(), mode }
+    }
+
+    fn copies(&mut self) -> u64 {
+        self.rng.random_range(1..=self.setup.peers.min(2) as u64)
+    }
+
+    fn quota(&mut self) -> Option<u64> {
+        let tight = self.rng.random_range(1..=10) * UNIT_BYTES;
+        self.pick(&[Some(tight), Some(tight), Some(tight), Some(ROOMY_QUOTA_BYTES), None])
+    }
+
+    fn add(&mut self) -> Operation {
+        let route = self.pick(&[Route::Rest, Route::Proxy, Route::Ctl, Route::Car]);
+        let content = if route == Route::Car { self.content() } else { self.file().whole() };
+        Operation::Add { user: self.user(), content, copies: self.copies(), route }
+    }
+
+    fn store(&mut self) -> Operation {
+        let route = self.pick(&[Route::Rest, Route::Proxy, Route::Proxy, Route::Proxy, Route::Car, Route::BlockPut]);
+        let (content, copies) = match route {
+            Route::BlockPut => (Content { file: self.file(), mode: Mode::Direct }, 1),
+            Route::Car => (self.content(), self.setup.peers.min(2) as u64),
+            Route::Rest | Route::Proxy | Route::Ctl => (self.file().whole(), self.copies()),
+        };
+        Operation::Store { user: self.user(), content, copies, route }
+    }
+}

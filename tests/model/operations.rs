@@ -1,0 +1,221 @@
+//! What a history consists of. An operation names users and files, never the result of an earlier operation, so any
+//! part of a history is a history too.
+
+use crate::files::{Content, File};
+
+#[derive(Clone, Debug)]
+pub struct History {
+    pub setup: Setup,
+    pub steps: Vec<Step>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Setup {
+    pub peers: usize,
+    /// Whether the peers have the settings of `--as-kubo`, and so keep what the proxy stores without a pin.
+    pub as_kubo: bool,
+    /// The storage limit of each peer, if it is small.
+    pub disk_bytes: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Step {
+    /// The contacted peer, or the peer that fails.
+    pub peer: usize,
+    pub operation: Operation,
+}
+
+/// The tenants. An administrator runs the operations that name no user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum User {
+    Ann,
+    Bob,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Name {
+    Blog,
+    Shop,
+}
+
+/// The ways in which content gets to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    Rest,
+    Proxy,
+    Ctl,
+    /// A CAR file: through the REST API with a pin, and through `dag/import` without one.
+    Car,
+    /// `block/put` of the proxy.
+    BlockPut,
+}
+
+/// What ends an upload before its last byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cut {
+    Disconnect,
+    Kill,
+    /// `ctl uploads rm`
+    Cancel,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Uploads and pins a file. With a direct `content`, it sends only the root, as an incomplete CAR file.
+    Add {
+        user: User,
+        content: Content,
+        copies: u64,
+        route: Route,
+    },
+    /// Uploads without a pin. With a direct `content`, it sends only the root, which links to other blocks.
+    Store {
+        user: User,
+        content: Content,
+        copies: u64,
+        route: Route,
+    },
+    /// Creates an upload link whose limit is the size of the file, or one byte less, and uses it twice.
+    AddByLink {
+        user: User,
+        file: File,
+        copies: u64,
+        fits_link: bool,
+    },
+    /// Begins to upload the large file.
+    AddPartly {
+        user: User,
+        copies: u64,
+        cut: Cut,
+    },
+    /// `ctl uploads rm` for everything that the user can list.
+    CancelUploads {
+        user: User,
+    },
+    Pin {
+        user: User,
+        content: Content,
+        copies: u64,
+    },
+    Unpin {
+        user: User,
+        file: File,
+    },
+    /// `ctl pin rm --purge`. An administrator purges for all users.
+    Purge {
+        user: Option<User>,
+        file: File,
+    },
+    /// `ctl pin restore`, by the user or by an administrator for the user.
+    Undo {
+        user: User,
+        file: File,
+        by_admin: bool,
+    },
+    /// Publishes a version, as an upload or by its CID.
+    Deploy {
+        user: User,
+        name: Name,
+        file: File,
+        uploads: bool,
+    },
+    Rollback {
+        user: User,
+        name: Name,
+    },
+    RemoveName {
+        user: User,
+        name: Name,
+    },
+    SetQuota {
+        user: User,
+        bytes: Option<u64>,
+    },
+    RemoveUser {
+        user: User,
+        with_pins: bool,
+    },
+    CreateUser {
+        user: User,
+    },
+    /// `ctl ipfs gc`
+    Collect,
+    /// `block/rm` of the root of a file.
+    RemoveBlock {
+        file: File,
+    },
+    /// `ctl backup push`
+    BackUpContent,
+    RestoreContent,
+    /// `ctl backup create`
+    BackUpPinset,
+    /// Restores the pinset of a single peer.
+    RestorePinset,
+    /// Kills a peer, and starts it again.
+    Kill,
+    /// Kills a peer, and lets it rebuild its block index.
+    Rebuild,
+    /// Kills one of three peers. It returns before the next operation that needs all peers.
+    TakeAway,
+    /// Waits until the blocks of failed uploads must be gone.
+    AwaitCleanup,
+}
+
+/// What the cluster has answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Done,
+    /// A rollback has succeeded, and the name points to this file.
+    MovedTo(File),
+    Refused(String),
+}
+
+impl Operation {
+    /// Whether the operation runs while a peer is away. Uploads would wait for that peer.
+    pub fn runs_without_a_peer(self) -> bool {
+        use Operation::{Collect, Pin, Purge, SetQuota, Unpin};
+        matches!(self, Pin { .. } | Unpin { .. } | Purge { .. } | SetQuota { .. } | Collect)
+    }
+
+    /// Whether `next` follows at once, while the peers are still copying what this operation has asked for.
+    pub fn is_overtaken_by(self, next: Operation) -> bool {
+        use Operation::{Add, AddByLink, Collect, Deploy, Kill, Pin, Store, Undo};
+        let acquires =
+            matches!(self, Add { .. } | AddByLink { .. } | Store { .. } | Pin { .. } | Undo { .. } | Deploy { .. });
+        acquires && matches!(next, Collect | Kill)
+    }
+}
+
+impl User {
+    pub const ALL: [User; 2] = [User::Ann, User::Bob];
+
+    pub fn text(self) -> &'static str {
+        match self {
+            User::Ann => "ann",
+            User::Bob => "bob",
+        }
+    }
+}
+
+impl Name {
+    pub const ALL: [Name; 2] = [Name::Blog, Name::Shop];
+
+    pub fn text(self) -> &'static str {
+        match self {
+            Name::Blog => "blog",
+            Name::Shop => "shop",
+        }
+    }
+
+    /// The number of versions that stay pinned.
+    pub fn keep(self) -> usize {
+        match self {
+            Name::Blog => 1,
+            Name::Shop => 2,
+        }
+    }
+
+    pub fn copies(self, setup: Setup) -> u64 {
+        self.keep().min(setup.peers) as u64
+    }
+}
