@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::expectations::Expectation;
-use crate::files::{Block, File, Mode};
+use crate::files::{Block, File};
 use crate::model::{Key, Model, Progress};
 use crate::observation::Observation;
 use crate::operations::{Name, Operation, Outcome, User};
@@ -141,14 +141,14 @@ fn check_requests(model: &Model, seen: &Observation, report: &mut impl FnMut(Rul
         let request = model.identity(user).and_then(|owner| model.pinset.requests.get(&Key { owner, name, file }));
         match request {
             None => report(Rule::WrongPin(file), format!("{user:?} lists it, with the name {name:?}")),
-            Some(request)
-                if request.has_reached(Progress::Readable)
-                    && request.mode == Mode::Recursive
-                    && *mode == Mode::Direct =>
-            {
-                report(Rule::WrongPin(file), format!("the pin of {user:?} has become direct"));
+            Some(request) => {
+                // A user sees the strongest mode of the own pin and versions.
+                let is_only =
+                    model.requests().filter(|(key, _)| key.owner.user == user && key.file == file).count() == 1;
+                if is_only && request.has_reached(Progress::Readable) && request.mode != *mode {
+                    report(Rule::WrongPin(file), format!("the pin of {user:?} has become {mode:?}"));
+                }
             }
-            Some(_) => {}
         }
     }
     for file in &seen.pinned {

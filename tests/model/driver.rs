@@ -9,6 +9,7 @@ use ctl::local::cluster::Ipfs;
 use pinfold_test_http::{Client, Part, Reply, Request};
 use pinfold_test_support::wait::Wait;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
+use pinfold_tests::content::absent_cid;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -34,6 +35,8 @@ pub struct Driver {
     peers: Vec<Ports>,
     /// The folder of the backup of the pinset.
     pinset_backup: String,
+    /// The ID of the peer that is down, or nothing. Pins prefer this peer, so that they stay unfinished.
+    away: String,
 }
 
 pub struct Ports {
@@ -63,10 +66,21 @@ impl Driver {
             settings.push(("ipfs.embedded.storage_max_bytes", json!(bytes)));
             settings.push(("informer.disk.metric_ttl", json!("4s")));
         }
+        if setup.is_retention_short {
+            settings.push(("ipfs.embedded.retention", json!("2s")));
+        }
         let ipfs = Ipfs::Embedded { gateways: Vec::new() };
         let cluster = TestCluster::start_programs(setup.peers as u16, ipfs, settings, programs).await;
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let mut driver = Driver { cluster, setup, ctl, folder, peers: Vec::new(), pinset_backup: String::new() };
+        let mut driver = Driver {
+            cluster,
+            setup,
+            ctl,
+            folder,
+            peers: Vec::new(),
+            pinset_backup: String::new(),
+            away: String::new(),
+        };
         driver.connect();
         driver.cluster.wait_for_metric("freespace").await;
         driver.ctl(0, None, &format!("user add {ADMIN}")).await.expect("the first user");
@@ -108,8 +122,21 @@ impl Driver {
             Operation::CancelUploads { user } => self.cancel(peer, user, |_| true).await.map(drop),
             Operation::Pin { user, content, copies } => {
                 let mode = if content.mode == Mode::Direct { "direct" } else { "recursive" };
-                let line = format!("POST /pins/{}?mode={mode}&replication={copies}", content.file.cid());
+                let options = format!("mode={mode}&replication={copies}&user-allocations={}", self.away);
+                let line = format!("POST /pins/{}?{options}", content.file.cid());
                 self.rest(peer, as_user(user.text(), &line)).await.map(drop)
+            }
+            Operation::PinMissing { user, file } => {
+                let request = as_user(user.text(), &format!("POST /api/v0/pin/add?timeout=1s&arg={}", file.cid()));
+                succeeded(self.peers[peer].proxy.send(&request).await).and_then(|reply| match reply.text() {
+                    text if text.contains("\"Pins\"") => Ok(()),
+                    text => Err(text),
+                })
+            }
+            Operation::DeployStale { user, name, file } => {
+                let options = format!("format=car&replication-min=1&replication-max=1&if-current={}", absent_cid(1));
+                let request = as_user(user.text(), &format!("POST /names/{}?{options}", name.text()));
+                self.rest(peer, request.multipart(&[Part::file("file", &file.whole().car())])).await.map(drop)
             }
             Operation::Unpin { user, file } => {
                 self.rest(peer, as_user(user.text(), &format!("DELETE /pins/{}", file.cid()))).await.map(drop)
@@ -233,7 +260,9 @@ impl Driver {
         let link = issued.expect("a link").json()["path"].as_str().expect("a path").to_owned();
         // The other peers need the key of the link.
         self.settle().await;
-        let request = Request::new("POST", &link).multipart(&[Part::file("file", &file.data())]);
+        // Forms send text fields too, which do not count against the limit.
+        let field = Part { file_name: None, content_type: "text/plain", data: b"a caption" };
+        let request = Request::new("POST", &link).multipart(&[field, Part::file("file", &file.data())]);
         names(&self.rest(peer, request.clone()).await?.text(), file)?;
         let other = (peer + 1) % self.setup.peers;
         let result = self.rest(other, Request::new("GET", &link)).await;
@@ -342,6 +371,7 @@ impl Driver {
             std::fs::write(self.cluster.peer(peer).folder.join("ipfs/store.db.is-damaged"), "").expect("the mark");
         }
         if operation == Operation::TakeAway {
+            self.away = self.cluster.peer(peer).peer_id.to_string();
             self.settle().await;
         } else {
             self.bring_back(peer).await;
@@ -349,6 +379,7 @@ impl Driver {
     }
 
     pub async fn bring_back(&mut self, peer: usize) {
+        self.away.clear();
         self.cluster.peer(peer).resume().await;
         self.cluster.cluster.wait_ready(TIMEOUT, |_, _| {}).await.expect("a cluster that is ready");
         self.cluster.wait_for_metric("freespace").await;

@@ -87,7 +87,11 @@ impl Model {
             Operation::RestorePinset => self.restore_pinset(),
             Operation::TakeAway => self.away = Some(step.peer),
             Operation::AwaitCleanup => self.garbage.append(&mut self.failed),
-            Operation::AddPartly { .. } | Operation::Kill | Operation::Rebuild => {}
+            Operation::AddPartly { .. }
+            | Operation::PinMissing { .. }
+            | Operation::DeployStale { .. }
+            | Operation::Kill
+            | Operation::Rebuild => {}
         }
     }
 
@@ -111,7 +115,9 @@ impl Model {
             Operation::Add { content, .. } | Operation::Store { content, .. } => {
                 self.failed.insert(content);
             }
-            Operation::AddByLink { file, .. } | Operation::Deploy { file, uploads: true, .. } => {
+            Operation::AddByLink { file, .. }
+            | Operation::DeployStale { file, .. }
+            | Operation::Deploy { file, uploads: true, .. } => {
                 self.failed.insert(file.whole());
             }
             Operation::AddPartly { user, copies: _, cut } => {
@@ -119,6 +125,12 @@ impl Model {
                 if cut == Cut::Kill {
                     self.interrupted.insert(self.owner(user));
                 }
+            }
+            // The proxy removes the pin that it has created, which then counts as removed.
+            Operation::PinMissing { user, file } => {
+                let request = Request { is_certain: false, ..Request::complete(Mode::Recursive, 1) };
+                self.pinset.removals.insert(Key::pin(self.owner(user), file), Removal { request, is_intact: false });
+                self.garbage.insert(file.whole());
             }
             // These go on after an error, and report it at the end.
             Operation::Collect => self.collect(),
@@ -206,8 +218,8 @@ impl Model {
 
     fn remove(&mut self, key: Key) {
         let Some(request) = self.pinset.requests.remove(&key) else { return };
-        let is_intact =
-            request.has_reached(Progress::Complete) && self.setup.disk_bytes.is_none() && self.away.is_none();
+        let keeps_garbage = self.setup.disk_bytes.is_none() && !self.setup.is_retention_short;
+        let is_intact = request.has_reached(Progress::Complete) && keeps_garbage && self.away.is_none();
         self.pinset.removals.insert(key, Removal { request, is_intact });
         self.garbage.insert(key.content(&request));
     }
@@ -215,7 +227,12 @@ impl Model {
     fn undo(&mut self, key: Key) {
         let Some(Removal { request, is_intact }) = self.pinset.removals.remove(&key) else { return };
         // The command refuses a pin whose content is gone, so its success promises the content.
-        let best = if is_intact { Progress::Complete } else { Progress::Readable };
+        let best = match (is_intact, self.setup.is_retention_short) {
+            (true, _) => Progress::Complete,
+            (false, false) => Progress::Readable,
+            // The content may go just after the command has found it.
+            (false, true) => Progress::Listed,
+        };
         let progress = if request.progress == Progress::Complete { best } else { Progress::Listed };
         self.request(key, Request { progress, ..request });
     }

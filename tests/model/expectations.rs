@@ -42,7 +42,7 @@ impl Model {
             Operation::Add { user, content, copies, route: _ } => {
                 let is_incomplete = content.blocks() != content.file.whole().blocks();
                 let key = Key::pin(self.identity(user)?, content.file);
-                self.of_request(key, content.file.whole(), copies).unless(is_incomplete)
+                self.of_upload(key, copies, step).unless(is_incomplete)
             }
             Operation::Store { user, .. } => self.of_store(self.identity(user)?, step),
             Operation::AddByLink { user, file, copies, fits_link } => {
@@ -63,6 +63,20 @@ impl Model {
                 only_if(self.identity(user).is_some())
             }
             Operation::Pin { user, content, copies } => self.of_pin(self.identity(user)?, content, copies, step),
+            Operation::PinMissing { user, file } => {
+                let owner = self.identity(user)?;
+                let stored = self.may_be_stored();
+                let is_missing = file.whole().blocks().iter().any(|block| !stored.contains(block));
+                let is_clear =
+                    self.requests().all(|(key, request)| key.file != file || request.has_reached(Progress::Complete));
+                let has_room = self.has_room(owner, file.whole().size_bytes() * 2);
+                if self.setup.as_kubo && is_missing && is_clear && has_room { Refusal } else { Skip }
+            }
+            Operation::DeployStale { user, name, file } => {
+                let site = self.pinset.names.get(&name).filter(|site| Some(site.owner) == self.identity(user))?;
+                // To publish the current version again is a retry, which succeeds.
+                if site.versions.contains(&file) && site.versions.last() != Some(&file) { Refusal } else { Skip }
+            }
             Operation::Unpin { user, file } => self.of_unpin(self.identity(user)?, file),
             Operation::Purge { user: Some(user), file } => {
                 let owner = self.identity(user)?;
@@ -136,11 +150,22 @@ impl Model {
         let is_own_file = |other: Key| other.owner == key.owner && other.file == key.file;
         let grows = self.requests().all(|(other, request)| !is_own_file(other) || other.charge_bytes(&request) < bytes);
         let stays = |other: Key| other.file != key.file && (key.name.is_none() || other.name != key.name);
-        let least_bytes = self.least_for_requests(key.owner, stays) + bytes;
+        // The uploads that a request contains give way to it.
+        let is_beside = |uploaded: Content| !content.blocks().contains(&uploaded.file.root());
+        let least_bytes =
+            self.least_for_requests(key.owner, stays) + self.least_for_uploads(key.owner, is_beside) + bytes;
         if grows && self.quota_bytes(key.owner).is_some_and(|quota| least_bytes > quota) {
             return Refusal;
         }
         Success.unless(!self.has_room(key.owner, bytes))
+    }
+
+    fn of_upload(&self, key: Key, copies: u64, step: Step) -> Expectation {
+        match self.of_request(key, key.file.whole(), copies) {
+            // Content that the user has already is not charged again.
+            Either if self.after(step).has_room(key.owner, 0) => Success,
+            expectation => expectation,
+        }
     }
 
     fn of_store(&self, owner: Identity, step: Step) -> Expectation {

@@ -19,7 +19,7 @@ const UNIT_BYTES: u64 = LEAF_BYTES as u64 + 1000;
 type Kind = fn(&mut Dice) -> Operation;
 
 /// Each kind of operation with its usual weight.
-const KINDS: [(u32, Kind); 25] = [
+const KINDS: [(u32, Kind); 27] = [
     (8, Dice::add),
     (14, Dice::store),
     (3, |dice| Operation::AddByLink {
@@ -35,6 +35,7 @@ const KINDS: [(u32, Kind); 25] = [
     }),
     (2, |dice| Operation::CancelUploads { user: dice.user() }),
     (9, |dice| Operation::Pin { user: dice.user(), content: dice.content(), copies: dice.copies() }),
+    (2, |dice| Operation::PinMissing { user: dice.user(), file: dice.file() }),
     (7, |dice| Operation::Unpin { user: dice.user(), file: dice.file() }),
     (5, |dice| Operation::Purge { user: Some(dice.user()), file: dice.file() }),
     (2, |dice| Operation::Purge { user: None, file: dice.file() }),
@@ -45,9 +46,10 @@ const KINDS: [(u32, Kind); 25] = [
         file: dice.file(),
         uploads: dice.chance(0.6),
     }),
+    (2, |dice| Operation::DeployStale { user: dice.user(), name: dice.pick(&Name::ALL), file: dice.file() }),
     (3, |dice| Operation::Rollback { user: dice.user(), name: dice.pick(&Name::ALL) }),
     (2, |dice| Operation::RemoveName { user: dice.user(), name: dice.pick(&Name::ALL) }),
-    (5, |dice| Operation::SetQuota { user: dice.user(), bytes: dice.quota() }),
+    (5, Dice::set_quota),
     (2, |dice| Operation::RemoveUser { user: dice.user(), with_pins: dice.chance(0.7) }),
     (12, |dice| Operation::CreateUser { user: dice.user() }),
     (5, |_| Operation::Collect),
@@ -63,17 +65,20 @@ const KINDS: [(u32, Kind); 25] = [
 
 pub fn history(seed: u64) -> History {
     // Consecutive seeds go through all kinds of cluster.
-    let mut setup = Setup { peers: 1 + (seed % 3) as usize, as_kubo: seed.is_multiple_of(2), disk_bytes: None };
+    let mut setup = Setup {
+        peers: 1 + (seed % 3) as usize,
+        as_kubo: seed.is_multiple_of(2),
+        disk_bytes: None,
+        is_retention_short: seed % 7 >= 4,
+    };
     let mut rng = StdRng::seed_from_u64(seed);
     if seed % 5 >= 3 {
         setup.disk_bytes = Some(rng.random_range(6..=10) * UNIT_BYTES);
     }
-    let mut dice = Dice { rng, setup, last_file: File::LARGE, last_user: User::Ann };
+    let mut dice = Dice { rng, setup, model: Model::new(setup), last_file: File::LARGE, last_user: User::Ann };
     dice.last_file = dice.new_file();
     let kinds = KINDS.map(|(weight, kind)| (weight * dice.pick(&[0, 1, 1, 1, 3]), kind));
 
-    // This model assumes the likely outcomes. It only serves to choose operations that have something to act on.
-    let mut model = Model::new(setup);
     let mut steps = Vec::new();
     while steps.len() < STEPS {
         let mut kind = kinds.choose_weighted(&mut dice.rng, |(weight, _)| *weight).expect("a weight above 0").1;
@@ -81,10 +86,7 @@ pub fn history(seed: u64) -> History {
             // Without uploads and users, a history could not go on.
             kind = dice.pick::<Kind>(&[Dice::add, Dice::store, |dice| Operation::CreateUser { user: dice.user() }]);
         }
-        if let Some((step, next)) = (0..ATTEMPTS).find_map(|_| dice.step(kind, &model)) {
-            steps.push(step);
-            model = next;
-        }
+        steps.extend((0..ATTEMPTS).find_map(|_| dice.step(kind)));
     }
     steps.push(Step { peer: 0, operation: Operation::AwaitCleanup });
     steps.push(Step { peer: 0, operation: Operation::Collect });
@@ -94,16 +96,18 @@ pub fn history(seed: u64) -> History {
 struct Dice {
     rng: StdRng,
     setup: Setup,
+    /// Assumes the likely outcomes. It only serves to choose operations that have something to act on.
+    model: Model,
     /// Operations often continue with the previous file and user, because faults lie where two operations meet.
     last_file: File,
     last_user: User,
 }
 
 impl Dice {
-    /// Returns a step with the model after it. Most steps that would be refused or change nothing are dropped.
-    fn step(&mut self, kind: Kind, model: &Model) -> Option<(Step, Model)> {
+    /// Drops most of the steps that would be refused or change nothing.
+    fn step(&mut self, kind: Kind) -> Option<Step> {
         let step = Step { peer: self.rng.random_range(0..self.setup.peers), operation: kind(self) };
-        let mut next = model.clone();
+        let mut next = self.model.clone();
         let ends_absence = next.prepare_for(step.operation).is_some();
         let outcome = match next.expectation(step) {
             Expectation::Skip => return None,
@@ -112,9 +116,18 @@ impl Dice {
         };
         next.apply(step, &outcome);
         let state = |model: &Model| format!("{:?}", Model { fetching: None, ..model.clone() });
-        let is_dull = state(&next) == state(model) && !matches!(step.operation, Operation::Kill | Operation::Rebuild);
-        (!(is_dull || ends_absence) || self.chance(0.04)).then_some((step, next))
+        let tests_a_failure = matches!(
+            step.operation,
+            Operation::Kill | Operation::Rebuild | Operation::DeployStale { .. } | Operation::PinMissing { .. }
+        );
+        let is_dull = state(&next) == state(&self.model) && !tests_a_failure;
+        if (is_dull || ends_absence) && !self.chance(0.04) {
+            return None;
+        }
+        self.model = next;
+        Some(step)
     }
+
     fn chance(&mut self, probability: f64) -> bool {
         self.rng.random_bool(probability)
     }
@@ -150,9 +163,12 @@ impl Dice {
         self.rng.random_range(1..=self.setup.peers.min(2) as u64)
     }
 
-    fn quota(&mut self) -> Option<u64> {
-        let tight = self.rng.random_range(1..=10) * UNIT_BYTES;
-        self.pick(&[Some(tight), Some(tight), Some(tight), Some(ROOMY_QUOTA_BYTES), None])
+    fn set_quota(&mut self) -> Operation {
+        let user = self.user();
+        let charged_bytes = self.model.identity(user).map_or(0, |owner| *self.model.charge_bytes(owner).start());
+        let near = Some(charged_bytes + self.rng.random_range(0..=4) * UNIT_BYTES);
+        let low = Some(self.rng.random_range(1..=6) * UNIT_BYTES);
+        Operation::SetQuota { user, bytes: self.pick(&[near, near, near, low, Some(ROOMY_QUOTA_BYTES), None]) }
     }
 
     fn add(&mut self) -> Operation {

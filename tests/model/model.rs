@@ -243,21 +243,30 @@ impl Model {
         File::all().filter_map(of_file).sum()
     }
 
+    /// The same for uploads without a pin. They pay in full even if they share blocks, unless they have the same root.
+    pub fn least_for_uploads(&self, owner: Identity, counts: impl Fn(Content) -> bool) -> u64 {
+        let of_file = |file: File| {
+            let own = self.uploads_of(owner).filter(|(content, _)| content.file == file && counts(*content));
+            let certain = own.filter(|(_, upload)| upload.is_certain);
+            certain.map(|(content, upload)| content.size_bytes() * upload.copies.start()).max()
+        };
+        File::all().filter_map(of_file).sum()
+    }
+
+    fn uploads_of(&self, owner: Identity) -> impl Iterator<Item = (Content, &Upload)> {
+        let own = self.uploads.iter().filter(move |((uploader, _), _)| *uploader == owner);
+        own.map(|((_, content), upload)| (*content, upload))
+    }
+
     pub fn charge_bytes(&self, owner: Identity) -> RangeInclusive<u64> {
         let requests = self.requests().filter(|(key, _)| key.owner == owner);
         let mut most: u64 = requests.map(|(key, request)| key.charge_bytes(&request)).sum();
-        // Uploads with the same root count as one. Others pay in full, even if they share blocks.
-        let mut least_by_root: BTreeMap<File, u64> = BTreeMap::new();
-        for ((_, content), upload) in self.uploads.iter().filter(|((uploader, _), _)| *uploader == owner) {
-            most += content.size_bytes() * upload.copies.end();
-            if upload.is_certain && self.quota_bytes(owner).is_some() {
-                let least = least_by_root.entry(content.file).or_default();
-                *least = (*least).max(content.size_bytes() * upload.copies.start());
-            }
-        }
+        most += self.uploads_of(owner).map(|(content, upload)| content.size_bytes() * upload.copies.end()).sum::<u64>();
         if self.interrupted.contains(&owner) {
             most += ROOMY_QUOTA_BYTES;
         }
-        self.least_for_requests(owner, |_| true) + least_by_root.values().sum::<u64>()..=most
+        // The usage shows uploads only for a user with a quota.
+        let has_quota = self.quota_bytes(owner).is_some();
+        self.least_for_requests(owner, |_| true) + self.least_for_uploads(owner, |_| has_quota)..=most
     }
 }

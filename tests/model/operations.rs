@@ -16,6 +16,8 @@ pub struct Setup {
     pub as_kubo: bool,
     /// The storage limit of each peer, if it is small.
     pub disk_bytes: Option<u64>,
+    /// Whether garbage goes within seconds. A block that has wrongly become garbage is then missed at once.
+    pub is_retention_short: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,6 +99,11 @@ pub enum Operation {
         content: Content,
         copies: u64,
     },
+    /// `pin/add` of the proxy, which waits in vain for content that the cluster lacks.
+    PinMissing {
+        user: User,
+        file: File,
+    },
     Unpin {
         user: User,
         file: File,
@@ -118,6 +125,12 @@ pub enum Operation {
         name: Name,
         file: File,
         uploads: bool,
+    },
+    /// Publishes a version with one copy, and with an `if-current` that does not hold.
+    DeployStale {
+        user: User,
+        name: Name,
+        file: File,
     },
     Rollback {
         user: User,
@@ -179,10 +192,10 @@ impl Operation {
 
     /// Whether `next` follows at once, while the peers are still copying what this operation has asked for.
     pub fn is_overtaken_by(self, next: Operation) -> bool {
-        use Operation::{Add, AddByLink, Collect, Deploy, Kill, Pin, Store, Undo};
+        use Operation::{Add, AddByLink, Collect, Deploy, Kill, Pin, Rebuild, Store, Undo};
         let acquires =
             matches!(self, Add { .. } | AddByLink { .. } | Store { .. } | Pin { .. } | Undo { .. } | Deploy { .. });
-        acquires && matches!(next, Collect | Kill)
+        acquires && matches!(next, Collect | Kill | Rebuild)
     }
 }
 
