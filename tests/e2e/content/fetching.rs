@@ -1,22 +1,58 @@
 //! What pins by CID fetch, and what they leave behind when they fail.
 
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use cid::Cid;
 use ctl::local::cluster::Ipfs;
+use ipfs_unixfs::codec;
+use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::config::Overrides;
 use pinfold_common::formats::json::AddedJson;
 use pinfold_test_http::{Part, Reply, Request};
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;
-use pinfold_tests::content;
 use pinfold_tests::stored::{self, AS_PIECES, Damage};
+use pinfold_tests::{content, router};
 use serde_json::{Value, json};
 
 use super::{EMBEDDED, only_on, upload};
 use crate::users::{self, BOB, EVE};
 
-/// Two peers for which `provider` stands for the IPFS network.
-async fn beside(provider: &TestCluster, settings: Overrides) -> TestCluster {
-    let gateways = vec![format!("http://{}", provider.port(0, "ipfs.gateway"))];
-    TestCluster::start_with(2, Ipfs::Embedded { gateways }, settings).await
+/// A server that stands for the IPFS network. It has three pieces, and a root that links to them.
+struct Provider {
+    url: String,
+    root: String,
+    pieces: [String; 3],
+    blocks: Arc<Mutex<HashMap<String, Vec<u8>>>>,
+}
+
+impl Provider {
+    async fn start() -> Provider {
+        let mut blocks = HashMap::new();
+        let mut add = |codec: u64, data: Vec<u8>| {
+            let cid = Cid::new_v1(codec, Code::Sha2_256.digest(&data));
+            blocks.insert(Cid::new_v1(codec::RAW, *cid.hash()).to_string(), data);
+            cid.to_string()
+        };
+        let pieces = [1, 2, 3].map(|piece| add(codec::RAW, stored::file(&[piece])));
+        let links = Value::from_iter(pieces.iter().map(|cid| json!({ "/": cid })));
+        let root = add(codec::DAG_JSON, links.to_string().into_bytes());
+
+        let blocks = Arc::new(Mutex::new(blocks));
+        let served = blocks.clone();
+        let url = router::serve("application/vnd.ipld.raw", move |cid| {
+            let raw = Cid::new_v1(codec::RAW, *cid.parse::<Cid>().ok()?.hash());
+            served.lock().unwrap().get(&raw.to_string()).cloned()
+        })
+        .await;
+        Provider { url, root, pieces, blocks }
+    }
+
+    /// Starts two peers that can fetch from this server.
+    async fn cluster(&self, settings: Overrides) -> TestCluster {
+        TestCluster::start_with(2, Ipfs::Embedded { gateways: vec![self.url.clone()] }, settings).await
+    }
 }
 
 /// Waits until a peer reports this status, and returns its report.
@@ -31,14 +67,13 @@ async fn status_on(cluster: &TestCluster, peer: usize, cid: &str, status: &str) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn denied_blocks_come_from_other_peers_but_never_from_outside() {
-    let provider = TestCluster::start(1).await;
-    let denied = upload(&provider, 0, "", &[2]).await;
-    let around = upload(&provider, 0, "", &[1, 2, 3]).await;
+    let provider = Provider::start().await;
+    let denied = &provider.pieces[1];
     let list = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&list, format!("/ipfs/{denied}\n")).unwrap();
-    let cluster = beside(&provider, vec![("ipfs.gateway.denylists", json!([list.path()]))]).await;
+    let cluster = provider.cluster(vec![("ipfs.gateway.denylists", json!([list.path()]))]).await;
 
-    for cid in [&denied, &around] {
+    for cid in [denied, &provider.root] {
         assert_eq!(cluster.rest(0).post(&format!("/pins/{cid}?{}", only_on(&cluster, 0))).await.status, 200);
         let status = status_on(&cluster, 0, cid, "pin_error").await;
         assert!(status["error"].as_str().unwrap().contains("a denylist forbids"), "{status}");
@@ -55,16 +90,17 @@ async fn denied_blocks_come_from_other_peers_but_never_from_outside() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_uses_the_cache_of_another_peer() {
-    let provider = TestCluster::start(1).await;
-    let cid = upload(&provider, 0, "", &[1, 2, 3]).await;
+    let provider = Provider::start().await;
+    let cid = &provider.root;
     let settings = vec![("ipfs.gateway.content", json!("any")), ("ipfs.embedded.cache_bytes", json!(10_000_000))];
-    let cluster = beside(&provider, settings).await;
-    let read = Request::line(&format!("GET /ipfs/{cid}")).send(&cluster.port(0, "ipfs.gateway")).await.unwrap();
-    assert!(read.body == stored::file(&[1, 2, 3]));
-    provider.peer(0).kill().await;
+    let cluster = provider.cluster(settings).await;
+    let read =
+        Request::line(&format!("GET /ipfs/{cid}?format=car")).send(&cluster.port(0, "ipfs.gateway")).await.unwrap();
+    assert!(read.body.ends_with(&stored::file(&[3])));
+    provider.blocks.lock().unwrap().clear();
 
     assert_eq!(cluster.rest(0).post(&format!("/pins/{cid}?{}", only_on(&cluster, 1))).await.status, 200);
-    status_on(&cluster, 1, &cid, "pinned").await;
+    status_on(&cluster, 1, cid, "pinned").await;
 }
 
 async fn send(cluster: &TestCluster, user: &str, line: &str) -> Reply {
@@ -97,6 +133,23 @@ async fn the_holders_of_a_direct_pin_do_not_fetch_a_later_recursive_one() {
 
     send(&cluster, BOB, &format!("DELETE /pins/{cid}")).await;
     reaches(EVE, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_holder_gives_up_the_root_when_no_request_is_direct_and_the_pin_is_stored() {
+    let provider = Provider::start().await;
+    let cid = &provider.pieces[0];
+    let cluster = provider.cluster(Vec::new()).await;
+    let holders = || (0..2).filter(|peer| stored::has_all(cluster.peer(*peer), &[1])).count();
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--mode=direct", "--replication=2", cid]).await;
+    assert_eq!(holders(), 2);
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--mode=recursive", "--replication=1", cid]).await;
+    eventually("the release of the root", || async {
+        cluster.run_ctl(0, &["ipfs", "gc"]).await;
+        progress(holders()) == 1
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
