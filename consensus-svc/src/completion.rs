@@ -25,8 +25,8 @@ use crate::coordinator::Draft;
 use crate::coordinator::proposal::{self, Proposal};
 use crate::copies::{self, Awaited, is_holder};
 use crate::holdings::{self, Extent};
+use crate::pinset::PeerTable;
 use crate::pinset::owners::{self, Successor};
-use crate::pinset::{PeerTable, versions};
 use crate::repin::plan::Holders;
 use crate::store::Facts;
 use crate::successions::successors;
@@ -52,9 +52,8 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
             doze(pause).await;
             let facts = cluster.state.facts();
             let index = cluster.state.applied_index();
-            let is_supported = versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok();
             let Some(term) = cluster.leading_term() else { continue };
-            if !is_supported || settled_index == Some(index) {
+            if settled_index == Some(index) {
                 continue;
             }
 
@@ -136,9 +135,6 @@ impl Round<'_> {
 
     /// Records the sizes of the root blocks that direct requests are charged with.
     async fn mark_roots(&mut self, pins: &[types::Pin]) -> Result<()> {
-        if versions::check_members(&self.facts.settings, self.peers, versions::OWN_REQUESTS).is_err() {
-            return Ok(());
-        }
         let pins: Vec<&types::Pin> = pins.iter().filter(|pin| needs_root_size(pin)).collect();
         self.has_work |= !pins.is_empty();
         let sizes = self.ask_for_sizes(&pins, Extent::Root).await;
@@ -162,7 +158,7 @@ impl Round<'_> {
     async fn attribute_objects(&self, pins: &[types::Pin]) -> Result<()> {
         let mut proposals = Vec::new();
         for pin in pins {
-            if let Some(changed) = object_users::attributed(self.cluster, self.facts, pin).await.map_err(unreadable)? {
+            if let Some(changed) = object_users::attributed(self.cluster, pin).await.map_err(unreadable)? {
                 proposals.push(Proposal::Put(Box::new(Draft::new(changed, Some(Arc::new(pin.clone())), self.peers))));
             }
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pinfold_common::model::content_backups::{TARGET_ID_BYTES, is_overdue};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Code, Error, Result};
+use pinfold_common::{Error, Result};
 use pinfold_proto::storage::Setting;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::{ContentBackups, FailedBackup, RecordBackupCall};
@@ -39,16 +39,7 @@ pub async fn record(cluster: &Cluster, request: RecordBackupCall, origin: Origin
     if [&request.used_target, &request.new_target].iter().any(|id| ![0, TARGET_ID_BYTES].contains(&id.len())) {
         return Err(Error::invalid(format!("the ID of a target must have {TARGET_ID_BYTES} bytes")));
     }
-    let send = async |request: &RecordBackupCall| {
-        cluster.at_leader(origin, request, Retry::Never, |term| record_as_leader(cluster, term, request)).await
-    };
-    match send(&request).await {
-        // A leader with 0.3.0 knows only the times.
-        Err(error) if error.code == Code::Incompatible && request.new_target.is_empty() => {
-            send(&RecordBackupCall { used_target: Vec::new(), scheduled: None, ..request }).await
-        }
-        recorded => recorded,
-    }
+    cluster.at_leader(origin, &request, Retry::Never, |term| record_as_leader(cluster, term, &request)).await
 }
 
 async fn record_as_leader(cluster: &Cluster, term: u64, request: &RecordBackupCall) -> Result<ContentBackups> {

@@ -3,13 +3,12 @@
 use pinfold_proto::types::Pin;
 
 use crate::cluster::Cluster;
-use crate::pinset::{owners, versions};
-use crate::store::{Facts, Result};
+use crate::pinset::owners;
+use crate::store::Result;
 
-/// Returns `None` if the pin needs no change, or if a member could not store it.
-pub async fn attributed(cluster: &Cluster, facts: &Facts, pin: &Pin) -> Result<Option<Pin>> {
-    let is_supported = || versions::check_members(&facts.settings, &facts.peers, versions::OWN_REQUESTS).is_ok();
-    if !owners::has_unattributed_objects(pin) || !is_supported() {
+/// Returns `None` if the pin needs no change.
+pub async fn attributed(cluster: &Cluster, pin: &Pin) -> Result<Option<Pin>> {
+    if !owners::has_unattributed_objects(pin) {
         return Ok(None);
     }
     Ok(owners::attributed(pin, cluster.state.objects_by_user(&pin.cid).await?))

@@ -62,7 +62,7 @@ struct Published {
 /// One of the caller's pins.
 pub struct OwnPin {
     pub cid: Cid,
-    /// The caller. `None` without authentication, and if the peer has 0.4.0.
+    /// The caller. `None` without authentication.
     pub owner: Option<String>,
 }
 
@@ -237,10 +237,6 @@ async fn published(client: &Client, text: &str) -> Outcome<Option<Published>> {
 /// Returns the caller's pin with this name. Fails if there are several.
 pub async fn own_pin(client: &Client, name: &str) -> Outcome<Option<OwnPin>> {
     let NamedReply { pins, user } = match client.pins().named(NamedRequest { name: name.to_owned() }).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            output::note("this peer cannot look up the names of pins, because its release is older than 0.4.0");
-            return Ok(None);
-        }
         // No pin has a name that is empty or too long.
         Err(status) if status.code() == tonic::Code::InvalidArgument => return Ok(None),
         reply => reply?.into_inner(),

@@ -5,10 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
+use pinfold_common::Result;
 use pinfold_common::model::peerset::PeerInfo;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::security::acme::{Challenges, Claim};
-use pinfold_common::{Code, Result};
 use pinfold_proto::connector::{ClaimChallengeCall, ReleaseChallengeCall};
 use tokio::time::{Instant, sleep};
 
@@ -35,10 +35,7 @@ impl Answering<'_> {
             if own == Claim::Granted {
                 let view = self.cluster.view();
                 let claims = join_all(self.others().into_iter().map(|peer| self.claim(peer, digest))).await;
-                // A peer with 0.3.0 will not answer later either.
-                let is_absent =
-                    |claim: &Result<Claim>| claim.as_ref().is_err_and(|error| error.code != Code::Incompatible);
-                let are_all_there = view.ready && !claims.iter().any(is_absent);
+                let are_all_there = view.ready && claims.iter().all(Result::is_ok);
                 if !claims.contains(&Ok(Claim::Busy)) && (are_all_there || started.elapsed() >= ABSENCE_PATIENCE) {
                     return Ok(());
                 }

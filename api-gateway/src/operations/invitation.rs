@@ -7,9 +7,8 @@ use pinfold_common::address::{is_loopback, multiaddr_of};
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::machine::interfaces;
 use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeerState};
-use pinfold_common::rpc::wire_version;
 use pinfold_common::security::tls::ServiceKind;
-use pinfold_common::{Code, Error, PeerId, Result};
+use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::{api, types};
 
 use super::audit;
@@ -20,8 +19,6 @@ use crate::auth::User;
 const MAX_MEMBERS: usize = 4;
 /// Maximum number of addresses of a cluster's only member.
 const MAX_OWN_ADDRESSES: usize = 8;
-/// Minor wire version from which a leader can replace a member.
-const REPLACEMENTS: u32 = 4;
 
 impl Operations {
     /// Returns an invitation. Only an administrator who has logged in gets the cluster secret.
@@ -44,15 +41,6 @@ impl Operations {
         let old = view.peerset.get(&peer).ok_or_else(|| Error::not_found(format!("peer {peer} is not a member")))?;
         if peer == self.cluster.own {
             return Err(Error::rejected("this peer is running; ask another one, and stop this one before the join"));
-        }
-        let is_older = |info: &&PeerInfo| {
-            info.peer_id != peer
-                && !info.wire_version.is_empty()
-                && wire_version::minor(&info.wire_version) < REPLACEMENTS
-        };
-        if let Some(older) = view.peerset.peers.iter().find(is_older) {
-            let why = format!("a replacement needs a newer release on {}; upgrade it first", older.display_name());
-            return Err(Error::new(Code::Incompatible, why));
         }
         Ok(types::Replacement {
             node_id: old.node_id,

@@ -11,7 +11,7 @@ use pinfold_common::model::names::{self, current, holder, text};
 use pinfold_common::{Cid, Code, Error, Result, domain};
 use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{ReadNamesCall, UnpinCall};
-use pinfold_proto::types::{Name, NameVersion, PublishName, PublishSettings, Requester};
+use pinfold_proto::types::{Name, NameVersion, PublishName, PublishSettings};
 use tokio::time::{Instant, timeout_at};
 
 use super::add::AddParams;
@@ -83,24 +83,11 @@ impl Operations {
         user.require_publisher(&request.name)?;
         let object = format!("{} {}", request.name, text::cid(&request.cid));
         let operation = if request.preview { "store a preview" } else { "publish" };
-        let changed = self.send_version(user.requester(), request).await;
+        let changed = self.cluster.change_name(user.requester(), Change::Publish(request)).await;
         audit::record(user, operation, &object, &changed);
         let viewer = user.viewer();
         let changed = changed.map_err(|error| privacy::error(&viewer, error))?;
         Ok(privacy::name(&viewer, changed).unwrap_or_default())
-    }
-
-    async fn send_version(&self, requester: Option<Requester>, mut request: PublishName) -> Result<Name> {
-        let published = self.cluster.change_name(requester.clone(), Change::Publish(request.clone())).await;
-        match (published, request.settings.take()) {
-            // While a peer has 0.3.0, the settings are a change of their own. The rehearsal has accepted both.
-            (Err(error), Some(settings)) if error.code == Code::Incompatible => {
-                let settings = names::configuration(&request.name, &settings);
-                self.cluster.change_name(requester.clone(), Change::Configure(settings)).await?;
-                self.cluster.change_name(requester, Change::Publish(request)).await
-            }
-            (published, _) => published,
-        }
     }
 
     /// Publishes an earlier version again. The number 0 cancels the pending version, or else goes back by one.

@@ -165,11 +165,7 @@ impl Doctor {
     async fn reports(&self) -> Result<BTreeMap<PeerId, TroubleReport>> {
         let channel = self.own_channel(ServiceKind::Monitor)?;
         let mut client = TroublesClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        let reply = match call("read the reports of the peers", OWN_DEADLINE, client.reports(ReportsCall {})).await {
-            // `ctl doctor` examines a peer of an older release.
-            Err(error) if error.code == pinfold_common::Code::Incompatible => return Ok(BTreeMap::new()),
-            reply => reply?,
-        };
+        let reply = call("read the reports of the peers", OWN_DEADLINE, client.reports(ReportsCall {})).await?;
         let decode = |peer: PeerTroubles| Ok((peer_from_bytes(&peer.peer_id)?, peer.report.unwrap_or_default()));
         reply.peers.into_iter().map(decode).collect()
     }

@@ -28,7 +28,7 @@ use pinfold_proto::monitor::troubles_client::TroublesClient;
 use tokio::sync::watch;
 
 pub use facts::{Exposure, Facts, OwnFacts};
-pub use finding::{Finding, Severity, is_well, unknown, verdict_json};
+pub use finding::{Finding, Severity, is_well, verdict_json};
 pub use troubles::{WEBHOOK, troubles};
 pub use verdict::{Source, Verdict, judge};
 

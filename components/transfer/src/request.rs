@@ -22,7 +22,7 @@ use crate::dag::Dag;
 use crate::link::{Failure, Lane};
 use crate::{Candidate, Purpose};
 
-/// Peers with 0.3.0 ignore the limit of an answer. The request is cancelled when they exceed it by this size.
+/// A request is cancelled when its answer exceeds the limit by this size.
 const MAX_EXCESS_BYTES: u64 = 4 * 1024 * 1024;
 /// A request that fails later than this has not just been refused.
 const SLOW_FAILURE: Duration = Duration::from_secs(2);

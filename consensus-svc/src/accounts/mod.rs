@@ -18,7 +18,7 @@ use rand::RngCore as _;
 
 use crate::cluster::{Cluster, Origin, Retry};
 use crate::pinset::tally::Subject;
-use crate::pinset::{Outcome, Refusal, versions};
+use crate::pinset::{Outcome, Refusal};
 use crate::store::Facts;
 
 pub use decide::check_name;
@@ -60,7 +60,7 @@ async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {
             }
         };
         check_inheritance(cluster, change)?;
-        let orphaning = orphaning(change, &facts);
+        let orphaning = if let Change::RemoveUser(name) = change { name.clone() } else { String::new() };
         let command = storage::SetAccounts { accounts: Some(after), expected_revision: before.revision, orphaning };
         let (index, outcome) = cluster.propose(term, Kind::SetAccounts(command)).await?;
         match outcome {
@@ -72,15 +72,6 @@ async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {
         }
     }
     Err(Error::unavailable(format!("the accounts kept changing; gave up after {MAX_ATTEMPTS} attempts")))
-}
-
-/// The user whose names a change leaves without an owner, if all members can record that.
-fn orphaning(change: &Change, facts: &Facts) -> String {
-    let is_supported = versions::check_members(&facts.settings, &facts.peers, versions::OWN_REQUESTS).is_ok();
-    match change {
-        Change::RemoveUser(name) if is_supported => name.clone(),
-        _ => String::new(),
-    }
 }
 
 /// A new user owns the pins of a removed one with the same name. For a tenant, these may be the pins of a stranger.

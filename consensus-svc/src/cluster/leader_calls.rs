@@ -1,6 +1,6 @@
 //! The requests that a follower forwards to the leader, each with the gRPC method that carries it.
 //!
-//! Peers of 0.3.0 call and serve these methods, so none of them may change.
+//! Peers of the previous release call and serve these methods, so none of them may change.
 
 use std::time::Duration;
 

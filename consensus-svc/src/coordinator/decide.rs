@@ -130,7 +130,7 @@ impl Decider {
         if quota_turn.is_some() {
             cids.extend(outgoing_versions(open, &items, &facts));
         }
-        let existing = match self.read_pins(&cids, &facts).await {
+        let existing = match self.read_pins(&cids).await {
             Ok(pins) => pins,
             Err(error) => return Err((unreadable(error), items)),
         };
@@ -267,10 +267,10 @@ impl Decider {
     }
 
     /// Returns the pins with the users of their objects, even if these are not stored with them yet.
-    async fn read_pins(&self, cids: &[CidBytes], facts: &Facts) -> store::Result<HashMap<CidBytes, Arc<types::Pin>>> {
+    async fn read_pins(&self, cids: &[CidBytes]) -> store::Result<HashMap<CidBytes, Arc<types::Pin>>> {
         let mut pins = HashMap::new();
         for (cid, pin) in self.cluster.state.get_many(cids).await? {
-            let attributed = object_users::attributed(&self.cluster, facts, &pin).await?;
+            let attributed = object_users::attributed(&self.cluster, &pin).await?;
             pins.insert(cid, Arc::new(attributed.unwrap_or(pin)));
         }
         Ok(pins)

@@ -11,7 +11,7 @@ use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{monitor, storage, types};
 
 use super::holders;
-use crate::pinset::{PeerTable, owners, versions};
+use crate::pinset::{PeerTable, versions};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Draft {
@@ -342,23 +342,6 @@ impl Draft {
             size_bytes: self.pin.size_bytes,
             stocked: PeerBytes::into_list(with_blocks.cloned()),
         }
-    }
-
-    /// Removes the fields that 0.3.0 does not know. All requests then inherit the labels of the pin.
-    pub fn without_own_labels(&mut self) {
-        std::iter::once(&mut self.pin).chain(&mut self.predecessor).for_each(owners::without_own_labels);
-        self.ending = None;
-    }
-
-    /// Removes the further fields that 0.2.0 does not know. All owners then inherit the pin's options.
-    pub fn without_content_fields(&mut self) {
-        self.pin.stored = false;
-        self.pin.measured = false;
-        self.pin.metered = false;
-        self.pin.size_bytes = 0;
-        self.pin.file_name.clear();
-        self.pin.owner_options.clear();
-        self.predecessor = None;
     }
 
     /// Returns the existing pin if the new one differs only in its timestamp, and records neither a pin object nor a link.

@@ -85,14 +85,6 @@ impl Work {
         }
     }
 
-    /// Whether an operation adds or removes a pin object.
-    fn changes_objects(&self, offset: usize) -> bool {
-        match self {
-            Work::Pin(requests) => requests[offset].object.is_some(),
-            Work::Unpin(call) => call.object != 0,
-        }
-    }
-
     /// The ID of the pin object that the request removes. `None` for other kinds of requests.
     fn removed_object(&self) -> Option<i64> {
         match self {
@@ -185,7 +177,7 @@ impl Coordinator {
             let cause = Cause::current_span();
             for request in &mut accepted {
                 request.cause = cause;
-                upload::adapt_to_older_members(&self.cluster, request).await;
+                upload::adapt_to_older_members(&self.cluster, request);
             }
         }
         let mut answer = self.submit(Work::Pin(accepted), key, origin, size_bytes).await?;

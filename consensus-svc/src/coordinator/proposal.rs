@@ -1,5 +1,5 @@
-//! Turns one operation into the change that the leader proposes: applies the rules and the quotas, and leaves out what
-//! members with an older release do not know. Contains only pure functions.
+//! Turns one operation into the change that the leader proposes: applies the rules and the quotas. Contains only pure
+//! functions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::quotas::Freed;
 use super::quotas::{self, Ledger};
 use super::rules::{self, RuleContext};
 use crate::changes;
-use crate::pinset::{owners, versions};
+use crate::pinset::owners;
 use crate::store::{Facts, ObjectUsers};
 
 pub enum Proposal {
@@ -59,10 +59,6 @@ impl Rows<'_> {
     }
 }
 
-fn check_members(facts: &Facts, minor: u32) -> Result<()> {
-    versions::check_members(&facts.settings, &facts.peers, minor)
-}
-
 pub(super) fn of(
     work: &Work,
     offset: usize,
@@ -75,71 +71,51 @@ pub(super) fn of(
         // The peer that accepted the request did not know yet that the cluster has users.
         return Err(Error::new(Code::Unauthenticated, "this cluster has users: the request needs credentials"));
     }
-    if work.changes_objects(offset) {
-        // Check the versions of the members here, so that only this operation fails. Otherwise, the whole batch would
-        // be refused later.
-        check_members(facts, versions::PIN_OBJECTS)?;
-    }
     match work {
-        Work::Pin(requests) => Ok(put(draft_pin(&requests[offset], rows, facts, ledger, context)?, facts)),
+        Work::Pin(requests) => Ok(Proposal::Put(Box::new(draft_pin(&requests[offset], rows, facts, ledger, context)?))),
         Work::Unpin(call) if call.object != 0 => remove_object(call, rows, facts),
-        Work::Unpin(call) if call.removed_owner.is_some() => purge_removed(call, facts),
+        Work::Unpin(call) if call.removed_owner.is_some() => Ok(purge_removed(call)),
         Work::Unpin(call) => unpin(call, rows, facts),
     }
 }
 
-fn put(mut draft: Draft, facts: &Facts) -> Proposal {
-    if check_members(facts, versions::OWN_REQUESTS).is_err() {
-        draft.without_own_labels();
-    }
-    if check_members(facts, versions::CONTENT).is_err() {
-        draft.without_content_fields();
-    }
-    Proposal::Put(Box::new(draft))
-}
-
-/// Describes who removes something of a pin, as far as all members can record that.
-fn ending(call: &UnpinCall, pin: &types::Pin, facts: &Facts) -> storage::Unpin {
+/// Describes who removes something of a pin.
+fn ending(call: &UnpinCall, pin: &types::Pin) -> storage::Unpin {
     let requester = call.requester.as_ref();
-    let knows_users = check_members(facts, versions::CONTENT).is_ok();
     let is_for_one_user = owners::restricted_user(requester).is_some() || call.owner.is_some();
     storage::Unpin {
         cid: pin.cid.clone(),
         expected_revision: pin.revision,
         object: call.object,
-        user: if knows_users { owners::name_of(requester).to_owned() } else { String::new() },
+        user: owners::name_of(requester).to_owned(),
         purge: call.purge,
-        spares_others: call.purge && is_for_one_user && check_members(facts, versions::OWN_REQUESTS).is_ok(),
+        spares_others: call.purge && is_for_one_user,
         request_key: Vec::new(),
         removed_owner: None,
     }
 }
 
 fn unpin(call: &UnpinCall, rows: Rows, facts: &Facts) -> Result<Proposal> {
-    if !call.successor.is_empty() || call.purge {
-        check_members(facts, versions::CONTENT)?;
-    }
     let pin = rows.pins.get(call.cid()).ok_or_else(Error::not_in_pinset)?;
     let cids = rules::unpin(pin)?;
     let mut requests = Requests::of(pin);
     owners::unpin(&mut requests, pin, call, &facts.names)?;
-    Ok(match leave(pin.clone(), &requests, ending(call, pin, facts), facts) {
+    Ok(match leave(pin.clone(), &requests, ending(call, pin), facts) {
         Proposal::Unpin { unpin, .. } => Proposal::Unpin { unpin, cluster_dag: cids.into_iter().nth(1) },
         Proposal::Put(draft) => Proposal::Put(draft),
     })
 }
 
 /// The gateway has checked that there is such a removal.
-fn purge_removed(call: &UnpinCall, facts: &Facts) -> Result<Proposal> {
-    check_members(facts, versions::OWN_REQUESTS)?;
+fn purge_removed(call: &UnpinCall) -> Proposal {
     let pin = types::Pin { cid: call.cid.clone(), ..types::Pin::default() };
-    let unpin = storage::Unpin { removed_owner: call.removed_owner.clone(), ..ending(call, &pin, facts) };
-    Ok(Proposal::Unpin { unpin, cluster_dag: None })
+    let unpin = storage::Unpin { removed_owner: call.removed_owner.clone(), ..ending(call, &pin) };
+    Proposal::Unpin { unpin, cluster_dag: None }
 }
 
 fn remove_object(call: &UnpinCall, rows: Rows, facts: &Facts) -> Result<Proposal> {
     let (object, pin) = rows.object(call.object, call.cid(), call.requester.as_ref())?;
-    let unpin = ending(call, pin, facts);
+    let unpin = ending(call, pin);
     let mut requests = Requests::of(pin);
     if requests.has_unattributed_objects() {
         return Ok(Proposal::Unpin { unpin, cluster_dag: None });
@@ -160,7 +136,7 @@ pub fn leave(pin: Arc<types::Pin>, requests: &Requests, ending: storage::Unpin, 
     let mut draft = Draft::with_requests(pin, requests, &facts.peers);
     draft.ending = Some(ending);
     quotas::meter(&mut draft, None, &facts.accounts, &facts.names);
-    put(draft, facts)
+    Proposal::Put(Box::new(draft))
 }
 
 /// Returns the commands for changes that no client waits for. Each of them fits into a message.
@@ -195,9 +171,6 @@ fn draft_pin(
     ledger: &mut Ledger,
     context: RuleContext,
 ) -> Result<Draft> {
-    if is_restore(request) {
-        check_members(facts, versions::CONTENT)?;
-    }
     let existing_pin = rows.pins.get(&request.cid.into()).cloned();
     let source = rules::source_of(request).and_then(|cid| rows.pins.get(&cid));
     if let Some(saved) = request.object.as_ref().and_then(|object| object.saved.as_ref()) {
@@ -218,7 +191,7 @@ fn draft_pin(
         draft.ends_reservation = ended_reservation(upload, facts)?;
     }
 
-    if is_restore(request) && (draft.existing.is_some() || check_members(facts, versions::ABSENT_HOLDERS).is_ok()) {
+    if is_restore(request) {
         let saved = request.saved.as_ref().map_or(&[][..], |pin| pin.allocations());
         draft.allow_too_few_peers(saved, &facts.peers);
     }

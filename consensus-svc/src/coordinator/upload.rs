@@ -9,7 +9,7 @@ use pinfold_proto::{monitor, types};
 
 use crate::allocation::{Allocator, shortage};
 use crate::cluster::{Cluster, Origin, Retry};
-use crate::pinset::{owners, versions};
+use crate::pinset::versions;
 
 /// Chooses the peers that receive the blocks of an upload. A follower forwards the request to the leader.
 pub(super) async fn allocate(
@@ -52,37 +52,13 @@ async fn choose(cluster: &Cluster, allocator: &Allocator, request: AllocateCall)
     }
 }
 
-/// Removes from a pin request what a leader with an older release would refuse.
-pub(super) async fn adapt_to_older_members(cluster: &Cluster, request: &mut PinRequest) {
+/// Removes from a pin request what a leader with the previous release would refuse.
+pub(super) fn adapt_to_older_members(cluster: &Cluster, request: &mut PinRequest) {
     let facts = cluster.state.facts();
     if let Some(upload) = &mut request.upload
         && !versions::all_have(&facts.peers, versions::LINK_RESULTS)
     {
         upload.link = None;
-    }
-    if request.saved.is_some()
-        && versions::check_members(&facts.settings, &facts.peers, versions::OWN_REQUESTS).is_err()
-    {
-        request.is_undo = false;
-        request.saved.as_deref_mut().into_iter().for_each(owners::without_own_labels);
-    }
-    if let Some(upload) = &mut request.upload
-        && versions::check_members(&facts.settings, &facts.peers, versions::RESERVATIONS).is_err()
-    {
-        *upload = types::Upload { reservation: 0, attempt: 0, has_more_roots: false, ..std::mem::take(upload) };
-    }
-    let has_new_fields = request.upload.is_some() || request.kept.inherit;
-    if !has_new_fields || versions::check_members(&facts.settings, &facts.peers, versions::CONTENT).is_ok() {
-        return;
-    }
-    request.upload = None;
-    request.kept.inherit = false;
-
-    // The peers were chosen before the root was known. An older leader would give an existing pin exactly these peers,
-    // however many copies it needs.
-    let is_pinned = matches!(cluster.state.get(&request.cid.to_bytes()).await, Ok(Some(_)));
-    if is_pinned && request.user_allocations.is_empty() {
-        request.allocations.clear();
     }
 }
 

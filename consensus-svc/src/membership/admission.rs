@@ -12,7 +12,7 @@ use pinfold_proto::{storage, types};
 
 use super::checks::responding;
 use super::secret_change::SecretChange;
-use super::{Membership, as_recordable, clones, has_same_description, propose, rendezvous, replacement};
+use super::{Membership, clones, has_same_description, propose, rendezvous, replacement};
 use crate::cluster::{Cluster, Origin, Route};
 use crate::config::{KnownPeer, MAX_NAME_BYTES};
 use crate::pinset::{PeerTable, versions};
@@ -104,7 +104,7 @@ fn check_joiner(own_version: &str, request: &JoinCall, facts: &Facts, joiner: &P
             format!("join: peer {joiner} speaks wire version {theirs} and this cluster speaks {own_version}"),
         ));
     }
-    let required = versions::required(settings);
+    let required = versions::required(settings).max(versions::PREVIOUS_RELEASE);
     if wire_version::minor(&request.wire_version) < required {
         return Err(Error::new(
             Code::Incompatible,
@@ -221,7 +221,6 @@ async fn admit_here(membership: &Membership, request: JoinCall, joiner: PeerId, 
         machine: request.machine,
         ..types::Peer::default()
     };
-    let peer = as_recordable(peer, &facts.peers);
     // If the row is unchanged, no log entry is needed.
     let row = match existing.filter(|row| has_same_description(row, &peer)) {
         Some(row) => row.clone(),
@@ -297,8 +296,9 @@ mod tests {
         assert_eq!(check(JoinCall { wire_version: long, ..good.clone() }), Err(Code::InvalidArgument));
         assert_eq!(check(JoinCall { cluster_id: b"there".into(), ..good.clone() }), Err(Code::Incompatible));
         assert_eq!(check(JoinCall { node_id: 3, ..good.clone() }), Err(Code::Removed));
-        // Once the cluster uses features that are new in this release, peers with an older release can no longer join.
-        let older = JoinCall { wire_version: "1.0".into(), ..good };
+        assert_eq!(check(JoinCall { wire_version: "1.5".into(), ..good.clone() }), Err(Code::Incompatible));
+        // Once the cluster uses features that are new in this release, peers with the previous one can no longer join.
+        let older = JoinCall { wire_version: format!("1.{}", versions::PREVIOUS_RELEASE), ..good };
         assert_eq!(check(older.clone()), Ok(()));
         let upgraded = Facts { settings: versions::settings_of_new_state(), ..facts.clone() };
         let refused = check_joiner(WIRE_VERSION, &older, &upgraded, &peer_id(3)).unwrap_err();

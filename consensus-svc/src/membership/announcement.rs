@@ -13,7 +13,7 @@ use pinfold_proto::types;
 use tonic::transport::Channel;
 
 use super::joining::{ask_leader, join_call};
-use super::{Membership, admission, as_recordable, has_same_description};
+use super::{Membership, admission, has_same_description};
 use crate::cluster::{Cluster, Leader};
 
 /// Pause between attempts to update this peer's row. It starts at the lower value and doubles up to the upper one.
@@ -68,7 +68,7 @@ fn is_announced(cluster: &Cluster) -> bool {
     let facts = cluster.state.facts();
     let Some(row) = facts.peers.node(cluster.node_id) else { return false };
     let own = types::Peer { node_id: cluster.node_id, ..cluster.config.own_row() };
-    cluster.leadership.borrow().caught_up && has_same_description(row, &as_recordable(own, &facts.peers))
+    cluster.leadership.borrow().caught_up && has_same_description(row, &own)
 }
 
 /// Waits until this peer's row differs from what it announces, or until the leader no longer reaches it.

@@ -232,9 +232,7 @@ async fn join_at(
     let checked = ports::ask_member(config, channels, target).await;
     let checked = checked.map_err(|error| Failure { error, has_reached_member: false })?;
     let refused = |error| Failure { error, has_reached_member: true };
-    if let Some(reply) = checked {
-        ports::require_open(channels, target, reply).await.map_err(refused)?;
-    }
+    ports::require_open(channels, target, checked).await.map_err(refused)?;
 
     let needs_old_disk = planned.replaces != 0 && !planned.force && !config.own_row().witness;
     let has_old_disk =
@@ -278,16 +276,7 @@ pub async fn ask_leader(
     for _ in 0..=MAX_REDIRECTS {
         let mut client = MembershipClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let reply = call(what, JOIN_DEADLINE, client.join(request.clone())).await?;
-        let Some(leader) = reply.leader else {
-            let row = reply.peerset.iter().flat_map(|set| &set.peers).find(|row| row.node_id == reply.node_id);
-            if request.witness && row.is_some_and(|row| !row.witness) {
-                return Err(Error::new(
-                    Code::Incompatible,
-                    format!("{what}: a witness needs a newer release on all peers; upgrade them first"),
-                ));
-            }
-            return Ok(reply);
-        };
+        let Some(leader) = reply.leader else { return Ok(reply) };
         channel = channels.to(ServiceKind::Consensus, &peer_from_bytes(&leader.peer_id)?, &leader.address);
     }
     Err(Error::unavailable(format!("{what}: the leader has changed {MAX_REDIRECTS} times")))

@@ -39,7 +39,7 @@ use pinfold_proto::types;
 use tokio::sync::watch;
 
 use crate::cluster::{Cluster, Leader};
-use crate::pinset::{JOINER_BIT, Outcome, PeerTable, Refusal, versions};
+use crate::pinset::{JOINER_BIT, Outcome, Refusal};
 use crate::raft::Following;
 use crate::repin::Repin;
 use crate::store::Facts;
@@ -133,6 +133,8 @@ impl Membership {
     pub fn readiness(&self, facts: &Facts) -> Result<(), String> {
         let cluster = &self.cluster;
         let leadership = cluster.leadership.borrow();
+        let is_outdated =
+            |row: &types::Peer| !row.wire_version.is_empty() && row.wire_version != cluster.config.wire_version;
         match (&leadership.leader, leadership.caught_up) {
             (Leader::Nobody, _) => Err(match self.rejection.borrow().as_ref() {
                 Some(rejection) => format!("no leader: {rejection}"),
@@ -158,6 +160,11 @@ impl Membership {
             }
             (Leader::This { .. } | Leader::Other(_), true) if !facts.has_admitted(cluster.node_id) => {
                 Err("waiting for the leader to record this peer as a member".to_owned())
+            }
+            (Leader::This { .. } | Leader::Other(_), true)
+                if facts.peers.node(cluster.node_id).is_some_and(is_outdated) =>
+            {
+                Err("waiting for the leader to record the new release of this peer".to_owned())
             }
             (Leader::This { .. } | Leader::Other(_), true) if !leadership.has_final_role => {
                 Err("waiting for the leader to make this peer a voter".to_owned())
@@ -188,14 +195,6 @@ async fn propose(cluster: &Cluster, term: u64, kind: Kind) -> Result<Option<type
             }
         }),
     }
-}
-
-/// Leaves out of a peer's description what some members could not store.
-fn as_recordable(mut announced: types::Peer, peers: &PeerTable) -> types::Peer {
-    if !versions::all_have(peers, versions::PROTECTION) {
-        announced.machine.clear();
-    }
-    announced
 }
 
 fn has_same_description(row: &types::Peer, announced: &types::Peer) -> bool {

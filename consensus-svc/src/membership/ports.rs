@@ -8,7 +8,7 @@ use pinfold_common::config::announce_key;
 use pinfold_common::ids::{peer_from_bytes, shorten};
 use pinfold_common::rpc::channel::{Channels, call};
 use pinfold_common::security::tls::ServiceKind;
-use pinfold_common::{Code, Error, PeerId, Result};
+use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::{CheckPortsCall, CheckPortsReply, Port};
 
@@ -47,15 +47,11 @@ async fn is_at_running_member(cluster: &Cluster, ports: &[Port]) -> bool {
     clones::identify(&cluster.channels, &peer, address).await.is_ok_and(|reply| !reply.cluster_id.is_empty())
 }
 
-/// Lets a member check this peer's ports. `None` if its release cannot do that.
-pub async fn ask_member(config: &Config, channels: &Channels, member: &KnownPeer) -> Result<Option<CheckPortsReply>> {
+/// Lets a member check this peer's ports.
+pub async fn ask_member(config: &Config, channels: &Channels, member: &KnownPeer) -> Result<CheckPortsReply> {
     let request = CheckPortsCall { ports: own_ports(config, channels).await, reached_at: member.host_port.clone() };
     let mut client = MembershipClient::new(channels.to(ServiceKind::Consensus, &member.peer_id, &member.host_port));
-    match call("join a cluster", CHECK_DEADLINE, client.check_ports(request)).await {
-        Ok(reply) => Ok(Some(reply)),
-        Err(error) if error.code == Code::Incompatible => Ok(None),
-        Err(error) => Err(error),
-    }
+    call("join a cluster", CHECK_DEADLINE, client.check_ports(request)).await
 }
 
 /// Tries the ports of the member, and fails if one is closed in either direction.

@@ -32,8 +32,8 @@ use pinfold_proto::types::{Name, Requester};
 use self::decide::{Context, decide, subject};
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::coordinator::Coordinator;
+use crate::pinset::Outcome;
 use crate::pinset::names::Names;
-use crate::pinset::{Outcome, versions};
 use crate::space::charges;
 use crate::store::Facts;
 
@@ -65,31 +65,6 @@ fn in_effect(name: &Name, with_key: bool, facts: &Facts) -> Name {
     let mut name = shown(name, with_key);
     pace::apply(&mut name, &facts.names, &facts.accounts);
     name
-}
-
-/// The minor wire version that all members need for the change of a user.
-fn needed_version(change: &Change) -> u32 {
-    let is_new = match change {
-        Change::Configure(configure) if configure.key_name.is_some() => return versions::KEY_NAMES,
-        Change::Restore(name) if !name.key_name.is_empty() => return versions::KEY_NAMES,
-        Change::Publish(publish) => {
-            let makes_site = publish.settings.as_ref().is_some_and(|settings| settings.site());
-            makes_site || publish.preview || !publish.message.is_empty()
-        }
-        Change::Configure(configure) => {
-            let shares_names = configure.sharing.as_ref().is_some_and(|sharing| sharing.with_names);
-            configure.site() || shares_names || configure.mirror_slice.is_some()
-        }
-        Change::Restore(name) => name.site || !name.previews.is_empty(),
-        Change::Remove(_)
-        | Change::PublishList(_)
-        | Change::Checked(_)
-        | Change::Outranked(_)
-        | Change::Mirrored(_)
-        | Change::MirrorPins(_)
-        | Change::TakeOver(_) => false,
-    };
-    if is_new { versions::SITES } else { versions::CONTENT }
 }
 
 fn stamp(facts: &Facts) -> u64 {
@@ -146,17 +121,11 @@ impl Registry {
         let requester = check_requester(request.requester.clone())?;
         if matches!(change, Change::Publish(_) | Change::Configure(_) | Change::Remove(_) | Change::Restore(_)) {
             self.coordinator.check_writable()?;
-            self.check_members(needed_version(change))?;
             if requester.is_none() && !self.cluster.state.facts().accounts.users.is_empty() {
                 return Err(Error::new(Code::Unauthenticated, "this cluster has users: the request needs credentials"));
             }
         }
         Ok((change, requester))
-    }
-
-    fn check_members(&self, needed: u32) -> Result<()> {
-        let facts = self.cluster.state.facts();
-        versions::check_members(&facts.settings, &facts.peers, needed)
     }
 
     /// Returns the name as the change would leave it now.
@@ -172,22 +141,10 @@ impl Registry {
     }
 
     /// A follower forwards the request to the leader. It is repeated if the leader changes.
-    pub async fn change(&self, mut request: ChangeNameCall, origin: Origin) -> Result<ChangeNameReply> {
-        // An older leader would refuse the request.
-        if self.check_members(versions::RESERVATIONS).is_err() {
-            match &mut request.change {
-                Some(Change::Publish(publish)) => publish.is_empty = false,
-                Some(Change::Restore(name)) => *name = versions::without_empty_marks(std::mem::take(name)),
-                Some(_) | None => {}
-            }
-        }
+    pub async fn change(&self, request: ChangeNameCall, origin: Origin) -> Result<ChangeNameReply> {
         let (change, requester) = self.admit(&request)?;
         if let Change::Publish(publish) | Change::PublishList(publish) = change {
             cid_from_bytes(&publish.cid)?;
-            // An older leader would ignore them.
-            if publish.settings.is_some() {
-                self.check_members(versions::SITES)?;
-            }
         }
 
         // Removing a name for the second time would fail.
@@ -243,14 +200,6 @@ impl Registry {
             after = decide(&Change::Checked(Checked { cid: Vec::new(), problem, ..report.clone() }), &context)?;
         }
 
-        // What users have asked for was refused earlier. The cluster can do without what it notes by itself.
-        if self.check_members(versions::SITES).is_err() {
-            after = versions::without_site_fields(after);
-        }
-
-        if self.check_members(versions::RESERVATIONS).is_err() {
-            after = versions::without_empty_marks(after);
-        }
         let mut index = if before == Some(&after) { read_index } else { self.commit(term, &after).await? };
         if after.removed {
             // If this fails, the upkeep finishes the removal.

@@ -11,7 +11,7 @@ use pinfold_common::model::requests::Requests;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::ids::CidBytes;
-use pinfold_proto::types::{Labels, Name, NameVersion, OwnerOptions, Pin, PinObject, Requester};
+use pinfold_proto::types::{Labels, Name, NameVersion, Pin, PinObject, Requester};
 
 use super::names::{Names, needing};
 
@@ -137,24 +137,6 @@ pub fn attributed(pin: &Pin, objects: Vec<UserObjects>) -> Option<Pin> {
     let mut changed = pin.clone();
     requests.record_in(&mut changed);
     Some(changed)
-}
-
-/// Gives a pin the form that 0.3.0 knows: it has labels only once, and one entry for all pin objects.
-pub fn without_own_labels(pin: &mut Pin) {
-    pin.root_bytes = None;
-    if pin.owner_options.is_empty() {
-        return;
-    }
-    let requests = Requests::without_labels(pin);
-    let objects = Needs::of_all(requests.for_objects())
-        .map(|needs| Request { kind: Kind::UnattributedObjects, ..Request::new(Owner::Anonymous, needs) });
-    let entries = requests.owners().chain(&objects).map(|request| OwnerOptions {
-        changed_seconds: 0,
-        chosen_peers: Vec::new(),
-        needs_own_successor: false,
-        ..request.to_entry_without_labels()
-    });
-    pin.owner_options = entries.collect();
 }
 
 /// Gives all requests this number of copies. Only administrators may do this.

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use pinfold_proto::types::Peer;
 use pinfold_proto::types::peer::State;
 
-use super::versions::{self, PROTECTION};
 use super::{PeerTable, machine_of};
 
 /// Smallest number of voters, and of machines, that tolerates a failure.
@@ -65,10 +64,9 @@ impl Votes<'_> {
         weakest.find(|row| row.node_id != leader && leaves_majority(row.node_id)).map(|row| row.node_id)
     }
 
-    /// A peer of an older release would wait for its vote, or would undo the choice as the leader.
     fn are_by_machine(&self) -> bool {
         let machines: BTreeSet<&str> = self.peers.members().map(machine_of).collect();
-        machines.len() >= ENOUGH && versions::all_have(self.peers, PROTECTION)
+        machines.len() >= ENOUGH
     }
 
     fn rows(&self) -> impl Iterator<Item = &Peer> {
@@ -86,16 +84,13 @@ impl Votes<'_> {
 
 #[cfg(test)]
 mod tests {
-    use pinfold_proto::WIRE_VERSION;
-
     use super::*;
 
     /// One member for each letter, which names its machine. The node IDs begin with 0.
     fn members(machines: &str) -> PeerTable {
         let row = |(node_id, machine): (u64, char)| {
-            let wire_version = WIRE_VERSION.to_owned();
             let machine = machine.to_string();
-            (node_id, Peer { node_id, joined_index: node_id, machine, wire_version, ..Peer::default() })
+            (node_id, Peer { node_id, joined_index: node_id, machine, ..Peer::default() })
         };
         PeerTable { rows: (0..).zip(machines.chars()).map(row).collect(), index: 1 }
     }
@@ -158,13 +153,6 @@ mod tests {
     fn a_leader_that_is_being_removed_does_not_demote_its_successor() {
         let mut peers = members("abca");
         peers.rows.get_mut(&0).unwrap().removing = true;
-        assert_eq!(steps(&peers, &[0, 1, 2], 7, &[]), [[0, 1, 2, 3]]);
-    }
-
-    #[test]
-    fn nothing_changes_while_a_member_has_an_older_release() {
-        let mut peers = members("abcc");
-        peers.rows.get_mut(&1).unwrap().wire_version = "1.3".to_owned();
         assert_eq!(steps(&peers, &[0, 1, 2], 7, &[]), [[0, 1, 2, 3]]);
     }
 }

@@ -155,7 +155,7 @@ fn goal(repin: &Repin) -> Option<Goal> {
     }
     repin.status.lock().left_to_balance = 0;
     let has_work = repin.spread().is_some_and(|spread| spread.spreadable > 0);
-    (has_work && repin.restores_spread()).then_some(Goal::Spread)
+    has_work.then_some(Goal::Spread)
 }
 
 impl Round {

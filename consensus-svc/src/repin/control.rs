@@ -227,33 +227,16 @@ async fn move_as_leader(repin: &Repin, term: u64, mut request: MoveCall) -> Resu
 
     let allocations = moves::named(&pin, named.to_vec(), &holders, &sites).map_err(Error::rejected)?;
     let change = moves::to(&pin, allocations, &holders);
-    let changed = if repin.restores_spread() {
-        // The pin records the choice, because its copies would otherwise move back to restore the spread.
-        let chosen = moves::with_choice(&pin, change, named);
-        let put = storage::Put { pin: Some(chosen.clone()), expected_revision: pin.revision, ..Default::default() };
-        let put = (chosen != pin).then_some(put);
-        commit_one(repin, term, put, |puts| Kind::PutMany(storage::PutMany { puts })).await?
-    } else {
-        commit_one(repin, term, change, |moves| Kind::Reallocate(storage::Reallocate { moves })).await?
-    };
-    if !changed {
+    // The pin records the choice, because its copies would otherwise move back to restore the spread.
+    let chosen = moves::with_choice(&pin, change, named);
+    let put = storage::Put { pin: Some(chosen.clone()), expected_revision: pin.revision, ..Default::default() };
+    if chosen == pin {
+        // Nothing changes, but the answer is right only if this peer still leads.
+        repin.cluster.raft.read_index_in_term(term).await?;
+    } else if repin.change_pins(term, vec![put], |puts| Kind::PutMany(storage::PutMany { puts })).await? == 0 {
         return Err(Error::unavailable("the pin or its peers have just changed; try again"));
     }
     read().await
-}
-
-/// Returns whether the change has succeeded. Without a change, only confirms that this peer still leads.
-async fn commit_one<T: prost::Message>(
-    repin: &Repin,
-    term: u64,
-    change: Option<T>,
-    command: impl Fn(Vec<T>) -> Kind,
-) -> Result<bool> {
-    let Some(change) = change else {
-        repin.cluster.raft.read_index_in_term(term).await?;
-        return Ok(true);
-    };
-    Ok(repin.change_pins(term, vec![change], command).await? > 0)
 }
 
 /// Fails if a peer cannot take a new copy of the pin.

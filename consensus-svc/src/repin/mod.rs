@@ -51,7 +51,7 @@ use self::status::{Incoming, Status};
 use crate::allocation::Allocator;
 use crate::changes::group_by_size;
 use crate::cluster::Cluster;
-use crate::pinset::{ItemOutcome, Outcome, PeerTable, versions};
+use crate::pinset::{ItemOutcome, Outcome, PeerTable};
 use crate::raft::ProposeError;
 
 /// Interval between checks for failed members.
@@ -142,11 +142,6 @@ impl Repin {
         *self.spread.lock()
     }
 
-    /// Whether copies move to restore their spread. A leader with an older release would undo that.
-    fn restores_spread(&self) -> bool {
-        versions::all_have(&self.cluster.state.facts().peers, versions::PROTECTION)
-    }
-
     /// Asks this peer's monitor for the failure domains and the disks of the peers.
     pub async fn read_sites(&self) -> pinfold_common::Result<Arc<Sites>> {
         let sites = Arc::new(monitors::sites(&self.cluster).await?);
@@ -157,9 +152,6 @@ impl Repin {
     /// The failure domains by which former holders keep their copies. They are the last known ones if the monitor does
     /// not answer.
     async fn sites_for_settling(&self) -> Arc<Sites> {
-        if !self.restores_spread() {
-            return Arc::default();
-        }
         self.read_sites().await.unwrap_or_else(|_| self.sites.lock().clone())
     }
 

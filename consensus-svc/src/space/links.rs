@@ -16,7 +16,7 @@ const CLOCK_SECONDS: i64 = 3600;
 
 pub async fn use_link(cluster: &Cluster, call: UseLinkCall, origin: Origin) -> Result<UseLinkReply> {
     let facts = cluster.state.facts();
-    versions::check_members(&facts.settings, &facts.peers, versions::UPLOAD_LINKS)?;
+    versions::check_members(&facts.settings, &facts.peers, versions::PREVIOUS_RELEASE)?;
     cluster.at_leader(origin, &call, Retry::Always, |term| use_as_leader(cluster, term, call.clone())).await
 }
 

@@ -16,7 +16,7 @@ use futures::future::join_all;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::model::zone;
 use pinfold_common::rpc::channel::call;
-use pinfold_common::{Code, Error, Result};
+use pinfold_common::{Error, Result};
 use pinfold_proto::connector::IncompleteReply;
 use pinfold_proto::connector::incomplete_copy::State as CopyState;
 use pinfold_proto::consensus::standing_client::StandingClient;
@@ -173,8 +173,7 @@ async fn ask_standing(cluster: &Cluster, row: &Peer) -> ReadinessReply {
     };
     let mut client = StandingClient::new(channel);
     let asked = call("ask a member whether it is ready", ANSWER_DEADLINE, client.readiness(ReadinessCall {})).await;
-    // A peer of an older release can only show that it runs.
-    asked.unwrap_or_else(|error| ReadinessReply { ready: error.code == Code::Incompatible, stragglers: Vec::new() })
+    asked.unwrap_or_default()
 }
 
 async fn incomplete_pins(cluster: &Cluster, lists: Vec<(PeerBytes, IncompleteReply)>) -> Result<Vec<IncompletePin>> {

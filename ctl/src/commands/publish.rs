@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use pinfold_client::upload::{LocalVersion, Publication, Reading, Recipe, Selection, WELL_KNOWN, Walk};
-use pinfold_common::model::names::{check_name, configuration, is_site_with, text};
+use pinfold_common::model::names::{check_name, is_site_with, text};
 use pinfold_common::{Cid, Code, Error};
 use pinfold_proto::api::AddOptions;
-use pinfold_proto::types::{ConfigureName, Name, PublishName, PublishSettings};
+use pinfold_proto::types::{Name, PublishName};
 use tonic::Response;
 
 use super::gateway;
@@ -78,7 +78,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Out
     let profile = arguments.profile.clone();
     let recipe = Recipe::of(&AddOptions { preserve_mtime, preserve_mode, profile, ..AddOptions::default() })?;
     check_name(&arguments.name).map_err(|error| Failure::local("reading the name", error))?;
-    let mut request = PublishName {
+    let request = PublishName {
         name: arguments.name.clone(),
         if_current: condition(arguments.if_current.as_deref())?,
         settings: (arguments.settings != Settings::default()).then(|| arguments.settings.for_version()),
@@ -89,19 +89,14 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Out
         ..PublishName::default()
     };
 
-    let prepared = prepare(client, &request).await?;
-    let late_settings = if prepared.is_none() { settings_for_old_peer(client, &mut request).await? } else { None };
-    let prepared = prepared.unwrap_or_default();
+    let prepared = retrying(|| async { client.names().prepare(request.clone()).await }).await?.into_inner();
     let published = if request.cid.is_empty() {
         let is_site = is_site_with(&prepared, request.settings.as_ref());
         send(client, encoding, &arguments, recipe, request, if is_site { Kind::Site } else { Kind::Plain }).await
     } else {
         client.names().publish(request).await.map(Response::into_inner).map_err(Failure::from)
     };
-    let mut name = published.map_err(|failure| with_hint_on_previews(failure, &prepared))?;
-    if let Some(settings) = late_settings {
-        name = Name { warnings: name.warnings, ..client.names().configure(settings).await?.into_inner() };
-    }
+    let name = published.map_err(|failure| with_hint_on_previews(failure, &prepared))?;
     if arguments.preview {
         return report_preview(client, encoding, &name).await;
     }
@@ -122,25 +117,6 @@ async fn stored_content(client: &Client, path: &Path) -> Outcome<Option<Cid>> {
     }
 }
 
-/// Returns the name, or `None` if the peer has 0.3.0.
-async fn prepare(client: &Client, request: &PublishName) -> Outcome<Option<Name>> {
-    match retrying(|| async { client.names().prepare(request.clone()).await }).await {
-        Err(Failure::Api(error)) if error.code == Code::Incompatible && !is_new_in_0_4(request) => Ok(None),
-        prepared => Ok(Some(prepared?.into_inner())),
-    }
-}
-
-/// A peer with 0.3.0 takes settings only by themselves. Sends those that the version needs, and returns all of them.
-async fn settings_for_old_peer(client: &Client, request: &mut PublishName) -> Outcome<Option<ConfigureName>> {
-    let Some(settings) = request.settings.take() else { return Ok(None) };
-    let PublishSettings { replication_factor_min, replication_factor_max, .. } = settings;
-    let factors = PublishSettings { replication_factor_min, replication_factor_max, ..PublishSettings::default() };
-    if factors != PublishSettings::default() {
-        client.names().configure(configuration(&request.name, &factors)).await?;
-    }
-    Ok(Some(configuration(&request.name, &settings)))
-}
-
 fn with_hint_on_previews(failure: Failure, name: &Name) -> Failure {
     match failure {
         Failure::Api(error) if error.code == Code::OverQuota && !name.previews.is_empty() => {
@@ -149,10 +125,6 @@ fn with_hint_on_previews(failure: Failure, name: &Name) -> Failure {
         }
         other => other,
     }
-}
-
-fn is_new_in_0_4(request: &PublishName) -> bool {
-    request.preview || !request.message.is_empty() || request.settings.as_ref().is_some_and(PublishSettings::site)
 }
 
 async fn send(

@@ -15,7 +15,7 @@ use pinfold_common::security::identity::Identity;
 use pinfold_common::security::invitation::{INVITATION_VARIABLE, Invitation};
 use pinfold_common::security::secret::SECRETS_FILE;
 use pinfold_common::security::tls::{ServiceKind, Tls};
-use pinfold_common::{Code, Error, PeerId, Result};
+use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_proto::consensus::{IdentifyCall, StatusCall, StatusReply, VetCall};
@@ -138,18 +138,7 @@ async fn ask_member(channels: &Channels, peer: &PeerId, address: &str) -> Result
     let what = "ask the cluster of the invitation";
     let id = call(what, MEMBER_DEADLINE, client(peer, address).identify(IdentifyCall {})).await?.cluster_id;
     let vet =
-        async |peer: &PeerId, address: &str| match call(what, MEMBER_DEADLINE, client(peer, address).vet(VetCall {}))
-            .await
-        {
-            Err(error) if error.code == Code::Incompatible => Err(Error::new(
-                Code::Incompatible,
-                format!(
-                    "the member at {address} runs a release before 0.5.0; when all voters except this peer are \
-                 ready, upgrade that member, and try again"
-                ),
-            )),
-            outcome => outcome,
-        };
+        async |peer: &PeerId, address: &str| call(what, MEMBER_DEADLINE, client(peer, address).vet(VetCall {})).await;
     let mut reply = vet(peer, address).await?;
     if let Some(leader) = reply.leader {
         reply = vet(&peer_from_bytes(&leader.peer_id)?, &leader.address).await?;

@@ -6,7 +6,6 @@ use pinfold_common::model::pin_filter::Condition;
 use pinfold_proto::api::{NameRequest, PeersRequest};
 use pinfold_proto::types::{ConfigureName, Sharing};
 
-use super::name::needs_upgrade;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output;
@@ -58,9 +57,6 @@ pub async fn run(client: &Client, encoding: Encoding, mut arguments: Share) -> O
     };
     let name = client.names().configure(request).await?.into_inner();
     let sharing = name.sharing.clone().unwrap_or_default();
-    if arguments.with_names && !sharing.with_names {
-        return Err(needs_upgrade("--with-names"));
-    }
     if sharing.is_taking_over {
         output::note(format_args!(
             "the link keeps its old list until the cluster has every pin of it; see `ctl name history {}`",

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::user::RoleName;
 use super::user::{role_name, time};
 use crate::cli::Encoding;
-use crate::client::{Client, Failure, Outcome};
+use crate::client::{Client, Outcome};
 use crate::output;
 
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -76,12 +76,8 @@ pub async fn create(client: &Client, encoding: Encoding, arguments: TokenCreate)
     };
     let role = role.map_or(Role::Pin, Role::from).into();
     let owner = owner.unwrap_or_default();
-    let request = api::CreateTokenRequest { name, role, expire_at_seconds, owner, names: publish.clone() };
+    let request = api::CreateTokenRequest { name, role, expire_at_seconds, owner, names: publish };
     let created = client.accounts().create_token(request).await?.into_inner();
-    if !publish.is_empty() && created.names.is_empty() {
-        revoke(client, created.id).await?;
-        return Err(Failure::local("creating the token", "this peer cannot limit tokens to names; upgrade it"));
-    }
     match encoding {
         Encoding::Json => output::print_json(&json!({"id": created.id, "token": created.secret})),
         Encoding::Text => {

@@ -1,5 +1,5 @@
-//! Sends the inputs as files, so that the peer builds the blocks. This is for peers with 0.3.0, for proxies without
-//! HTTP/2, for CAR files that the peer must complete, and for inputs whose names make it merge folders.
+//! Sends the inputs as files, so that the peer builds the blocks. This is for proxies without HTTP/2,
+//! for CAR files that the peer must complete, and for inputs whose names make it merge folders.
 
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt as _;

@@ -137,7 +137,7 @@ fn check_single_root(path: &std::path::Path) -> Outcome {
     }
 }
 
-/// For a peer with 0.3.0, and a proxy without HTTP/2. Neither takes offers.
+/// For a proxy without HTTP/2, which takes no offers.
 async fn send_everything(
     client: &Client,
     publish: PublishName,

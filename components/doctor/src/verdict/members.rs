@@ -2,24 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use pinfold_common::model::peerset::{PeerInfo, PeerSet};
+use pinfold_common::model::peerset::PeerSet;
 use pinfold_common::model::phrases::count;
-use pinfold_common::rpc::wire_version;
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Severity, list};
-
-/// Minor wire version from which peers report their troubles, and the leader rearranges copies and votes.
-const PROTECTION: u32 = 4;
-
-pub fn reports_troubles(peer: &PeerInfo) -> bool {
-    // A founder that has never started has no version.
-    peer.wire_version.is_empty() || wire_version::minor(&peer.wire_version) >= PROTECTION
-}
-
-pub fn is_upgraded(peerset: &PeerSet) -> bool {
-    peerset.peers.iter().all(reports_troubles)
-}
 
 pub fn missing_peers(facts: &Facts) -> Option<Finding> {
     let missing = facts.missing_peers();
@@ -80,11 +67,7 @@ pub fn releases(peerset: &PeerSet) -> Option<Finding> {
     }
     let releases: Vec<String> =
         releases.iter().map(|(release, names)| format!("{release} on {}", list(names))).collect();
-    let why = if is_upgraded(peerset) {
-        "These releases are compatible, but only the newest one has all bug fixes."
-    } else {
-        "Releases before 0.5.0 do not report their troubles, so run `ctl doctor` on these peers too."
-    };
+    let why = "Only the newest release has all bug fixes, and it works only beside the previous one.";
     let what = format!("The peers run different releases: {}.", releases.join(", "));
     Some(Finding::new(Severity::Advice, "release", what, why, "Complete the upgrade.").with_command("ctl peers ls"))
 }

@@ -142,7 +142,7 @@ fn judge_pins(facts: &Facts, verdict: &mut Verdict) {
     match &facts.copies {
         Ok(copies) => {
             verdict.add(Source::Pins, content::findings(copies, facts.own.now));
-            verdict.add(Source::Pins, repairs::findings(copies, repairs, members::is_upgraded(&facts.own.peerset)));
+            verdict.add(Source::Pins, repairs::findings(copies, repairs));
             for peer in copies.uncounted_peers.iter().filter_map(|peer| peer_from_bytes(peer).ok()) {
                 let what = format!("The copies on {} could not be counted.", facts.own.name_of(&peer));
                 verdict.add_unknown(Source::Pins, unknown("copies", what).about(peer));
@@ -194,14 +194,11 @@ fn judge_members(facts: &Facts, verdict: &mut Verdict) {
                 }
                 verdict.add(source, reported.iter().cloned());
             }
-            Ok(None)
-                if members::reports_troubles(info)
-                    && own.peerset.get(&own.peer).is_none_or(members::reports_troubles) =>
-            {
+            Ok(None) => {
                 let what = format!("{} has not reported how it is.", info.display_name());
                 verdict.add_unknown(source, unknown("report", what).about(info.peer_id));
             }
-            Ok(None) | Err(_) => drop(verdict.silent.insert(source)),
+            Err(_) => drop(verdict.silent.insert(source)),
         }
     }
     for (peer, held) in &facts.held_unpins {

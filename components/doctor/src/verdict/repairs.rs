@@ -13,8 +13,8 @@ use crate::finding::{Finding, Severity};
 pub const UNDER_REPLICATED: &str = "under-replicated";
 const NOTHING_TO_DO: &str = "Nothing. `ctl repin status` shows the progress.";
 
-/// `repairs` is `None` if the leader has not answered. `is_upgraded` says whether all members can restore the spread.
-pub fn findings(counted: &ReplicationReply, repairs: Option<&RepinStatusReply>, is_upgraded: bool) -> Vec<Finding> {
+/// `repairs` is `None` if the leader has not answered.
+pub fn findings(counted: &ReplicationReply, repairs: Option<&RepinStatusReply>) -> Vec<Finding> {
     let is_at_work = repairs.is_some_and(|repairs| match repairs.phase() {
         // A new leader has no phase yet.
         Phase::Unspecified | Phase::Idle | Phase::Moving | Phase::Waiting => true,
@@ -55,11 +55,11 @@ pub fn findings(counted: &ReplicationReply, repairs: Option<&RepinStatusReply>, 
             Finding::new(Severity::Advice, "repairing", what, why, NOTHING_TO_DO).with_command("ctl repin status"),
         );
     }
-    findings.extend(spread(counted, is_at_work, is_upgraded));
+    findings.extend(spread(counted, is_at_work));
     findings
 }
 
-fn spread(counted: &ReplicationReply, is_at_work: bool, is_upgraded: bool) -> Option<Finding> {
+fn spread(counted: &ReplicationReply, is_at_work: bool) -> Option<Finding> {
     if counted.badly_spread == 0 {
         return None;
     }
@@ -75,11 +75,6 @@ fn spread(counted: &ReplicationReply, is_at_work: bool, is_upgraded: bool) -> Op
         )
     } else if !is_at_work {
         risk("They move as soon as repairs run again. `ctl repin status` says why these do not.", "ctl repin status")
-    } else if !is_upgraded {
-        risk(
-            "Run `ctl rebalance --apply`. Once all peers are upgraded, such copies move by themselves.",
-            "ctl rebalance --apply",
-        )
     } else if counted.spreading_stalled {
         risk("The cluster has not managed to move them. Run `ctl rebalance --apply`.", "ctl rebalance --apply")
     } else {

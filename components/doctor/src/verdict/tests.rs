@@ -246,8 +246,6 @@ fn a_bad_spread_is_a_risk_unless_it_is_being_mended() {
     assert_eq!(spread(Risk, &|facts| facts.counted().spreadable = 6), "ctl usage");
     assert_eq!(spread(Risk, &|facts| facts.counted().spreading_stalled = true), "ctl rebalance --apply");
     assert_eq!(spread(Risk, &|facts| facts.repairs().set_phase(Phase::Disabled)), "ctl repin status");
-    let older = |facts: &mut Facts| facts.own.peerset.peers[1].wire_version = "1.3".to_owned();
-    assert_eq!(spread(Risk, &older), "ctl rebalance --apply");
 }
 
 #[test]
@@ -437,12 +435,9 @@ fn zones_clocks_approvals_and_the_number_of_peers_are_checked() {
 #[test]
 fn a_cluster_stays_well_between_the_steps_of_an_upgrade() {
     let found = expect(&[("release", Advice)], |facts| {
-        let oslo = facts.oslo();
-        facts.reported().remove(&oslo);
         facts.own.peerset.peers[1].version = "0.4.0".to_owned();
-        facts.own.peerset.peers[1].wire_version = "1.3".to_owned();
     });
-    assert!(found.what.ends_with("0.4.0 on oslo, 0.5.0 on berlin and quito.") && found.why.contains("do not report"));
+    assert!(found.what.ends_with("0.4.0 on oslo, 0.5.0 on berlin and quito."));
 }
 
 #[test]

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use pinfold_common::model::peerset::PeerSet;
 
-use super::members::is_upgraded;
 use crate::finding::{Finding, Severity};
 
 const KIND: &str = "voters";
@@ -28,11 +27,9 @@ pub fn finding(peerset: &PeerSet) -> Option<Finding> {
     let why = "While that machine is down, nothing can be changed.";
     let finding = if machines.len() < ENOUGH_MACHINES {
         Finding::new(Severity::Advice, KIND, what, why, format!("If that matters, add a third machine. {ADD_WITNESS}"))
-    } else if is_upgraded(peerset) {
+    } else {
         let action = "The leader gives each machine one vote as soon as the peers on the other machines work.";
         Finding::new(Severity::Risk, KIND, what, why, action)
-    } else {
-        Finding::new(Severity::Risk, KIND, what, why, "Upgrade all peers. The leader then gives each machine one vote.")
     };
     Some(finding.with_command("ctl peers ls"))
 }

@@ -1,5 +1,6 @@
 //! Properties of a pin that several users share.
 
+use pinfold_proto::types::OwnerOptions;
 use std::collections::BTreeMap;
 
 use pinfold_common::model::requests::has_root_everywhere;

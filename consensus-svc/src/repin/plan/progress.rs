@@ -50,10 +50,7 @@ pub fn has_advanced(before: &IncompleteReply, now: &IncompleteReply) -> bool {
     let pending: HashMap<&CidBytes, &IncompleteCopy> =
         now.copies.iter().filter(is_pending).map(|copy| (copy.cid(), copy)).collect();
     let mut earlier = before.copies.iter().filter(is_pending).peekable();
-    // An older release does not say how far its running attempts are.
-    let is_further = |copy: &IncompleteCopy| {
-        copy.running_blocks.is_none() || pending.get(copy.cid()).is_none_or(|later| *later != copy)
-    };
+    let is_further = |copy: &IncompleteCopy| pending.get(copy.cid()).is_none_or(|later| *later != copy);
     earlier.peek().is_none() || earlier.any(is_further)
 }
 

@@ -63,7 +63,7 @@ impl Batch {
         }
     }
 
-    /// For pins without blocks of their own, and for a peer with 0.3.0.
+    /// For pins without blocks of their own, and for a proxy without HTTP/2.
     async fn send_without_offers(self, client: &Client, mut blocks: Blocks<'_>, bar: &ProgressBar) -> Outcome {
         let mut message = api::RestorePinsRequest {
             pins: self.pins.into_iter().map(Into::into).collect(),

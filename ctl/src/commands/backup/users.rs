@@ -143,9 +143,6 @@ pub async fn note_orphans(client: &Client, saved: &[User]) -> Outcome {
 async fn add(client: &Client, users: Vec<User>) -> Outcome<usize> {
     let request = RestoreRecordsRequest { users: users.clone(), ..RestoreRecordsRequest::default() };
     client.state().restore_records(request).await?;
-    if !missing(client, &users).await?.is_empty() {
-        return Err(Failure::local("restoring", "this peer cannot add the users of a backup; upgrade it"));
-    }
     output::note(format_args!("added {} with their passwords, but without their tokens", count(users.len(), "user")));
     note_orphans(client, &users).await?;
     Ok(users.len())

@@ -6,8 +6,8 @@ use pinfold_common::formats::json::AlertJson;
 use pinfold_common::ids;
 use pinfold_common::model::content_backups::is_overdue;
 use pinfold_common::time::Timestamp;
-use pinfold_doctor::{Finding, is_well, survival, unknown};
-use pinfold_proto::api::{DiagnoseRequest, PeerHealth, SummaryReply, SummaryRequest};
+use pinfold_doctor::{Finding, is_well, survival};
+use pinfold_proto::api::{PeerHealth, SummaryReply, SummaryRequest};
 use pinfold_proto::types::{ContentBackups, FailedBackup, SurvivalCall, SurvivalReply};
 
 use super::verdict;
@@ -20,9 +20,10 @@ pub async fn run(client: &Client, encoding: Encoding, check: bool) -> Outcome {
     let (mut one, mut other) = (client.cluster(), client.cluster());
     let (summary, survival) = tokio::join!(one.summary(SummaryRequest {}), other.survival(SurvivalCall::default()));
     let summary = summary?.into_inner();
-    // A peer of 0.4.0 cannot predict. If a service is down, the findings say so.
+    // If a service is down, the findings say so.
     let survival = survival.ok().map(tonic::Response::into_inner);
-    let findings = findings(client, &summary).await?;
+    let judged = summary.verdict.clone().ok_or_else(|| Failure::local("reading the health", "no verdict"))?;
+    let findings: Vec<Finding> = judged.findings.into_iter().map(Finding::from).collect();
     match encoding {
         Encoding::Text => {
             output::print(&format!("{}\n{}", verdict::text(&findings, survival.as_ref()), text(&summary)?))?;
@@ -30,23 +31,6 @@ pub async fn run(client: &Client, encoding: Encoding, check: bool) -> Outcome {
         Encoding::Json => output::print_json(&json(&summary, &findings, survival.as_ref())?)?,
     }
     if check && !is_well(&findings) { Err(Failure::Exit(1)) } else { Ok(()) }
-}
-
-/// A peer of 0.4.0 has no verdict, so its doctor stands in.
-async fn findings(client: &Client, summary: &SummaryReply) -> Outcome<Vec<Finding>> {
-    match &summary.verdict {
-        Some(verdict) => Ok(verdict.findings.iter().cloned().map(Finding::from).collect()),
-        None => {
-            let diagnosed = client.cluster().diagnose(DiagnoseRequest {}).await?.into_inner().findings;
-            Ok(diagnosed.into_iter().map(Finding::from).chain(uncounted(summary)).collect())
-        }
-    }
-}
-
-/// The doctor of 0.4.0 does not report that it could not count the copies.
-fn uncounted(summary: &SummaryReply) -> Option<Finding> {
-    let is_partial = summary.at_least || !summary.pins_error.is_empty();
-    is_partial.then(|| unknown("pins", "Not all copies could be counted."))
 }
 
 fn text(summary: &SummaryReply) -> Outcome<String> {
@@ -233,11 +217,5 @@ mod tests {
             text(&unavailable).unwrap(),
             "Pins:             unknown: no answer\nPeers:            unknown: no answer\n"
         );
-    }
-
-    #[test]
-    fn an_old_peer_that_could_not_count_all_copies_is_not_well() {
-        assert_eq!(uncounted(&SummaryReply::default()), None);
-        assert!(!is_well(uncounted(&SummaryReply { at_least: true, ..SummaryReply::default() }).as_slice()));
     }
 }

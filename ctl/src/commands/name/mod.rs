@@ -9,8 +9,8 @@ use pinfold_common::content_address::to_cid;
 use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::model::names::{parse_condition, text};
 use pinfold_proto::api::{NameRequest, PromoteRequest, RollbackRequest};
+use pinfold_proto::types::ConfigureName;
 use pinfold_proto::types::configure_name::Existence;
-use pinfold_proto::types::{ConfigureName, PublishName};
 
 use self::settings::Settings;
 use self::waiting::Waiting;
@@ -103,9 +103,6 @@ pub async fn run(client: &Client, encoding: Encoding, command: NameCommand) -> O
                 remove_previews,
                 ..settings.request(&name)
             };
-            if settings.site == Some(true) {
-                check_knows_sites(client, &name).await?;
-            }
             let name = client.names().configure(request).await?.into_inner();
             show::warn(&name.warnings);
             show::describe(encoding, &name)
@@ -118,18 +115,6 @@ pub async fn run(client: &Client, encoding: Encoding, command: NameCommand) -> O
 /// Parses the value of `--if-current`.
 pub fn condition(text: Option<&str>) -> Outcome<Option<Vec<u8>>> {
     text.map(parse_condition).transpose().map_err(|error| Failure::local("reading --if-current", error))
-}
-
-/// A peer with an older release ignores the fields that it does not know.
-pub fn needs_upgrade(options: &str) -> Failure {
-    Failure::local(format!("using {options}"), "the peer has a release before 0.4.0; upgrade it first")
-}
-
-async fn check_knows_sites(client: &Client, name: &str) -> Outcome {
-    match client.names().prepare(PublishName { name: name.to_owned(), ..PublishName::default() }).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => Err(needs_upgrade("--site")),
-        Ok(_) | Err(_) => Ok(()),
-    }
 }
 
 async fn approve(client: &Client, name: String) -> Outcome {

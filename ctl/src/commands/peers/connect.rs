@@ -52,7 +52,7 @@ async fn ask(global: &Global, hosts: Vec<String>) -> Result<ConnectReply> {
     ));
     match call("ask the local peer", CONNECT_DEADLINE, client.connect_members(ConnectCall { hosts })).await {
         Err(error) if error.code == Code::Incompatible => {
-            Err(Error::rejected("the local peer has not joined a cluster yet, or runs an older release"))
+            Err(Error::rejected("the local peer has not joined a cluster yet"))
         }
         reply => reply,
     }

@@ -32,12 +32,6 @@ pub async fn run(global: &Global, client: &Client, arguments: Invite) -> Outcome
     let reply =
         client.cluster().invite(InviteRequest { replace: replace.clone(), force: arguments.force }).await?.into_inner();
     let mut invitation = reply.invitation.unwrap_or_default();
-    if !replace.is_empty() && invitation.replacement.is_none() {
-        return Err(Failure::local(
-            "inviting a replacement",
-            "the contacted peer runs an older release; upgrade it first",
-        ));
-    }
     if invitation.secret.is_empty() {
         invitation.secret = own_secret(global, &reply.secret_fingerprint)?.as_bytes().to_vec();
     }

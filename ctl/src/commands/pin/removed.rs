@@ -73,7 +73,7 @@ async fn for_each_page(
     }
 }
 
-/// Adds to each removal what has become of its content. A peer with 0.3.0 does not tell.
+/// Adds to each removal what has become of its content. That is unknown if the request has not asked for it.
 fn with_contents(page: &api::RemovedReply) -> impl Iterator<Item = (&Removal, RemovedContent)> {
     page.removals.iter().zip(page.contents().chain(std::iter::repeat(RemovedContent::Unknown)))
 }

@@ -1,7 +1,6 @@
 //! `ctl pin set --filter …`: changes the options of all pins that match.
 
-use pinfold_common::model::pin_filter::{Condition, names_owners};
-use pinfold_common::rpc::wire_version;
+use pinfold_common::model::pin_filter::Condition;
 use pinfold_proto::api;
 
 use super::bulk::{Bulk, Chosen, Run, Selection};
@@ -9,9 +8,6 @@ use super::change;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::PinOptions;
-
-/// The first minor wire version whose peers know `PinRequest.owner`.
-const WITH_OWNERS: u32 = 3;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinSet {
@@ -38,12 +34,6 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinSet) -> Outc
     let change = api::PinRequest { clear_metadata: arguments.clear_metadata, ..change };
     if change == api::PinRequest::default() {
         return Err(Failure::local("changing pins", "specify at least one option to change, such as --replication 3"));
-    }
-    if names_owners(&arguments.filter) {
-        let peer = client.cluster().version(api::VersionRequest::default()).await?.into_inner();
-        if wire_version::minor(&peer.wire_version) < WITH_OWNERS {
-            return Err(Failure::local("changing pins", "this peer cannot change the pins of one owner; upgrade it"));
-        }
     }
     super::notes::expiry("the pins", change.expire_at_seconds.unwrap_or(0));
     let selection = Selection::new(client, &arguments.filter).await?;

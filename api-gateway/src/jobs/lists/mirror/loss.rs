@@ -42,7 +42,7 @@ impl History {
         History(entries)
     }
 
-    /// Also sets the fields that are all that a cluster with a peer of 0.3.0 stores.
+    /// Also sets the totals, which clients read.
     pub fn store(self, part: &mut MirrorPart) {
         part.recent_removals = self.removed_pins();
         part.recent_since_seconds = self.0.first().map_or(0, |entry| entry.since_seconds);
