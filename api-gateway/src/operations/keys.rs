@@ -12,8 +12,11 @@ use pinfold_proto::consensus::Consistency;
 use pinfold_proto::types::configure_name::Existence;
 use pinfold_proto::types::{ConfigureName, Kept, Name, Requester};
 
-use super::{DEFAULT_KEY, Operations, Permission};
+use super::{Operations, Permission};
 use crate::auth::User;
+
+/// Number of bytes of a key's ID in the title under which other users see the key.
+const TITLE_ID_BYTES: usize = 4;
 
 pub struct Key {
     /// What this user calls it.
@@ -26,26 +29,26 @@ impl Operations {
         Ok(self.present_and_lost_keys(user).await?.into_iter().filter(|key| key.name.has_key).collect())
     }
 
-    /// A restore without keys leaves their names. The user's own come first. Those of others go by their labels, so that
-    /// nobody can imitate a key.
+    /// A restore without keys leaves their names. The keys of other users have titles that no other key ever gets.
     async fn present_and_lost_keys(&self, user: &User) -> Result<Vec<Key>> {
-        let own_default = self.default_key(user).await?;
+        let default = self.default_key(user).await?;
         let mut names = self.names(user).await?;
-        names.retain(|name| name.following.is_none() && (name.name != DEFAULT_KEY || name.name == own_default));
-        names.sort_by_key(|name| (name.is_foreign, name.owner != user.name(), name.key_name.is_empty()));
+        names.retain(|name| name.following.is_none());
+        // If earlier releases have stored the same key name twice, the user's own key gets it.
+        names.sort_by_key(|name| (name.owner != user.name(), name.key_name.is_empty()));
+        let mut taken = HashSet::from([key::DEFAULT.to_owned()]);
         let key_of = |name: Name| {
-            let title = if name.name == own_default {
-                DEFAULT_KEY
-            } else if name.is_foreign {
-                &name.name
+            let title = if name.name == default {
+                key::DEFAULT.to_owned()
+            } else if !name.is_foreign && taken.insert(key::name_of(&name).to_owned()) {
+                key::name_of(&name).to_owned()
             } else {
-                key::name_of(&name)
+                let end_of_id = &name.id[name.id.len().saturating_sub(TITLE_ID_BYTES)..];
+                format!("{}/{}/{}", name.owner, name.name, hex::encode(end_of_id))
             };
-            Key { title: title.to_owned(), name }
+            Key { title, name }
         };
-        let mut keys: Vec<Key> = names.into_iter().map(key_of).collect();
-        number_repeated_titles(&mut keys);
-        Ok(keys)
+        Ok(names.into_iter().map(key_of).collect())
     }
 
     async fn find_key(&self, user: &User, title: &str) -> Result<Option<Name>> {
@@ -78,9 +81,9 @@ impl Operations {
             }
             request.name = name.name;
             request.set_existence(Existence::MustExist);
-        } else if title == DEFAULT_KEY {
+        } else if title == key::DEFAULT {
             request.name = self.default_key(user).await?;
-        } else if !self.is_free_label(title).await? {
+        } else if title.starts_with(&key::default_label(user.name())) || !self.is_free_label(title).await? {
             request.name = format!("key-{:016x}", rand::random::<u64>());
             request.key_name = Some(title.to_owned());
         }
@@ -89,17 +92,18 @@ impl Operations {
 
     async fn is_free_label(&self, label: &str) -> Result<bool> {
         let is_label = names::check_name(label).is_ok() && !names::is_preview_label(label);
-        Ok(is_label && self.all_names().await?.iter().all(|name| name.name != label))
+        let is_taken = |name: &Name| name.name == label || (name.owner.is_empty() && name.key_name == label);
+        Ok(is_label && !self.all_names().await?.iter().any(is_taken))
     }
 
     /// Returns the name, and whether it has replaced another one.
     pub async fn rename_key(&self, user: &User, old: &str, new: &str, may_replace: bool) -> Result<(Name, bool)> {
         user.require_role(Permission::Pin)?;
         key::check_name(new)?;
-        if old == DEFAULT_KEY {
+        if old == key::DEFAULT {
             return Err(Error::rejected("cannot rename key with name 'self'"));
         }
-        if new == DEFAULT_KEY {
+        if new == key::DEFAULT {
             return Err(Error::rejected("cannot overwrite key with name 'self'"));
         }
         let name = self.existing_key(user, old).await?;
@@ -131,7 +135,7 @@ impl Operations {
     /// Removes the name of a key. Its versions become pins of its owner.
     pub async fn remove_key(&self, user: &User, title: &str) -> Result<Name> {
         user.require_role(Permission::Pin)?;
-        if title == DEFAULT_KEY {
+        if title == key::DEFAULT {
             return Err(Error::rejected("cannot remove key with name 'self'"));
         }
         let label = self.existing_key(user, title).await?.name;
@@ -165,23 +169,5 @@ impl Operations {
         let requester =
             Some(Requester { user: owner.to_owned(), ..Requester::default() }).filter(|_| !owner.is_empty());
         self.pin(user, PinRequest { options, kept, requester, ..PinRequest::new(cid) }, Vec::new()).await.map(drop)
-    }
-}
-
-/// The cluster keeps key names unique only for each owner, but a user may also see keys without an owner, and those of
-/// other users. The first key keeps its title.
-fn number_repeated_titles(keys: &mut [Key]) {
-    let mut taken: HashSet<String> = keys.iter().map(|key| key.title.clone()).collect();
-    let mut seen = HashSet::new();
-    for key in keys {
-        if seen.insert(key.title.clone()) {
-            continue;
-        }
-        let title = key.title.clone();
-        let mut number = 1;
-        while !taken.insert(key.title.clone()) {
-            number += 1;
-            key.title = format!("{title}-{number}");
-        }
     }
 }

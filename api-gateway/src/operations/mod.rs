@@ -54,7 +54,6 @@ pub use content::ClusterBlocks;
 pub use fetching::Fetched;
 pub use health::{Shortage, report_readiness};
 pub use ipfs_path::{check_path, clean_path};
-pub use names::DEFAULT_KEY;
 pub use objects::{ListObjects, ObjectList, ObjectStatus};
 pub use pin_list::{ListRequest, PinChunk};
 pub use reading::{NameLookUp, PathReader, Search};

@@ -1,6 +1,6 @@
 //! Reads names, and changes their settings.
 
-use pinfold_common::model::names::{self, current};
+use pinfold_common::model::names::{self, current, key};
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::ReadNamesCall;
 use pinfold_proto::consensus::change_name_call::Change;
@@ -9,10 +9,6 @@ use pinfold_proto::types::{ConfigureName, Name, Role};
 
 use super::{Operations, Permission, audit, privacy};
 use crate::auth::User;
-
-/// The key that Kubo uses by default.
-pub const DEFAULT_KEY: &str = "self";
-const USER_HASH_BYTES: usize = 6;
 
 impl Operations {
     /// Returns all names, each with only its current version.
@@ -94,41 +90,53 @@ impl Operations {
         Ok(())
     }
 
-    /// Returns the name that stands for Kubo's default key. Administrators share one, and each other user has their own.
-    /// Whoever owns the name `self` keeps it.
+    /// Returns the label of the name that stands for Kubo's default key, which may not exist yet. Administrators share
+    /// one, unless they have their own.
     pub async fn default_key(&self, user: &User) -> Result<String> {
         user.require_own(Permission::Read)?;
         let all = self.all_names().await?;
-        let plain = all.iter().find(|name| name.name == DEFAULT_KEY);
-        // The names of users have characters that other names cannot have.
-        let hash = ring::digest::digest(&ring::digest::SHA256, user.name().as_bytes());
-        let usual = format!("{DEFAULT_KEY}-{}", hex::encode(&hash.as_ref()[..USER_HASH_BYTES]));
-        let personal = own_or_free_label(&usual, user.name(), &all);
+        if let Some(own) = all.iter().find(|name| name.owner == user.name() && !name.orphaned && key::is_default(name))
+        {
+            return Ok(own.name.clone());
+        }
+        if self.shares_default_key(user).await? {
+            return Ok(key::DEFAULT.to_owned());
+        }
+        let usual = key::default_label(user.name());
+        let mut label = usual.clone();
+        let mut number = 1;
+        while all.iter().any(|name| name.name == label) {
+            number += 1;
+            label = format!("{usual}-{number}");
+        }
+        Ok(label)
+    }
 
-        let accounts = self.accounts.list()?.users;
-        let is_restricted = |name: &str| accounts.iter().any(|known| known.name == name && known.role() != Role::Admin);
-        let has_personal = all.iter().any(|name| name.name == personal);
-        let uses_plain = match plain {
-            Some(name) if name.owner == user.name() && !name.orphaned => true,
-            // Neither a new role nor the removal of another user may change the key of this user.
-            Some(_) | None if has_personal || is_restricted(user.name()) => false,
-            Some(name) => name.orphaned || !is_restricted(&name.owner),
-            None => true,
+    /// The answer does not depend on the owner of the name `self`, who may be removed or get another role.
+    async fn shares_default_key(&self, user: &User) -> Result<bool> {
+        if self.accounts.list()?.users.iter().any(|known| known.name == user.name() && known.role() != Role::Admin) {
+            return Ok(false);
+        }
+        let shared = match self.cluster.name(key::DEFAULT, false).await {
+            Err(error) if error.code == Code::NotFound => return Ok(true),
+            found => found?,
         };
-        Ok(if uses_plain { DEFAULT_KEY.to_owned() } else { personal })
+        let is_for_all = shared.key_name == key::DEFAULT || shared.owner.is_empty() || user.name().is_empty();
+        // Earlier releases have not marked the shared key, so whoever has published with it keeps it.
+        Ok(is_for_all || shared.versions.iter().any(|version| version.user == user.name()))
     }
 
     pub async fn export_key(&self, user: &User, name: &str) -> Result<Vec<u8>> {
         let viewer = user.require_own(Permission::Pin)?;
         let name =
             privacy::name(&viewer, self.cluster.name(name, true).await?).ok_or_else(|| names::no_such_name(name))?;
-        let key = match may_touch_key(user, &name) {
+        let exported = match may_touch_key(user, &name) {
             Err(error) => Err(error),
             Ok(()) if name.key.is_empty() => Err(Error::not_found(format!("the name {} has no key", name.name))),
             Ok(()) => Ok(name.key.clone()),
         };
-        audit::record(user, "export the key of a name", &name.name, &key);
-        key
+        audit::record(user, "export the key of a name", &name.name, &exported);
+        exported
     }
 }
 
@@ -159,22 +167,4 @@ fn may_end_domains(user: &User, name: &Name) -> Result<()> {
 fn may_touch_key(user: &User, name: &Name) -> Result<()> {
     let only = "the key of a name is only for administrators, and for its owner with a password";
     require_owner(user, name).map_err(|error| error.context(only))
-}
-
-/// Anybody can take the usual label of a user's default key. That user then gets the label with a number.
-fn own_or_free_label(usual: &str, user: &str, all: &[Name]) -> String {
-    let is_numbered =
-        |label: &str| label.rsplit_once('-').is_some_and(|(start, end)| start == usual && end.parse::<u32>().is_ok());
-    let similar: Vec<&Name> = all.iter().filter(|name| name.name == usual || is_numbered(&name.name)).collect();
-    let own = similar.iter().filter(|name| name.owner == user && !name.orphaned);
-    if let Some(label) = own.map(|name| &name.name).min() {
-        return label.clone();
-    }
-    let mut label = usual.to_owned();
-    let mut number = 1;
-    while similar.iter().any(|name| name.name == label) {
-        number += 1;
-        label = format!("{usual}-{number}");
-    }
-    label
 }

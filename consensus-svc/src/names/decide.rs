@@ -101,6 +101,10 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
                 return Err(Error::invalid(format!("the name {label} is reserved for previews")));
             }
             let mut name = settings::new_name(label, name_of(context.requester), context.new_key)?;
+            // This key name marks the default key that all administrators share, whatever becomes of its owner.
+            if label == names::key::DEFAULT && context.requester.is_some_and(|requester| requester.is_admin) {
+                label.clone_into(&mut name.key_name);
+            }
             settings::avoid_taken_key_name(&mut name, context.names);
             Ok(name)
         }

@@ -110,29 +110,41 @@ pub fn configure(
 
 fn set_key_name(name: &mut Name, key_name: &str, all: &Names) -> Result<()> {
     key::check_name(key_name)?;
-    if is_key_name_taken(name, key_name, all) {
+    if other_keys(name, all).any(|other| other.owner == name.owner && key::name_of(other) == key_name) {
         return Err(key::exists(key_name));
     }
-    name.key_name = if key_name == name.name { String::new() } else { key_name.to_owned() };
+    // Without a key name, such a label would make this the default key.
+    let is_label = key_name == name.name && !key_name.starts_with(&key::default_label(&name.owner));
+    name.key_name = if is_label { String::new() } else { key_name.to_owned() };
     Ok(())
 }
 
-/// For a key that is new, or comes back to its owner. If another key of the owner has its key name, it goes by its label
-/// instead, or by its label with a number.
+/// For a key that is new, or comes back to its owner. It must not take the place of another key, so it may have to go by
+/// its label instead of its key name, or by its label with a number.
 pub fn avoid_taken_key_name(name: &mut Name, all: &Names) {
-    if is_key_name_taken(name, key::name_of(name), all) {
+    let displaces = |name: &Name| {
+        other_keys(name, all).any(|other| {
+            // Keys without an owner are listed beside those of each user.
+            let is_beside = other.owner == name.owner || other.owner.is_empty() || name.owner.is_empty();
+            if key::is_default(name) {
+                other.owner == name.owner && key::is_default(other)
+            } else {
+                is_beside && key::name_of(other) == key::name_of(name)
+            }
+        })
+    };
+    if displaces(name) {
         name.key_name.clear();
     }
     let mut number = 1;
-    while is_key_name_taken(name, key::name_of(name), all) {
+    while displaces(name) {
         number += 1;
         name.key_name = format!("{}-{number}", name.name);
     }
 }
 
-fn is_key_name_taken(name: &Name, key_name: &str, all: &Names) -> bool {
-    let mut others = all.values().filter(|other| other.name != name.name && !other.removed && !other.orphaned);
-    others.any(|other| other.owner == name.owner && key::name_of(other) == key_name)
+fn other_keys<'a>(name: &'a Name, all: &'a Names) -> impl Iterator<Item = &'a Name> {
+    all.values().map(AsRef::as_ref).filter(|other: &&Name| other.name != name.name && !other.removed && !other.orphaned)
 }
 
 /// Applies the settings that have waited for a version. Leaves out domains that have become unavailable since.

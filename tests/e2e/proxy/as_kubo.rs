@@ -173,6 +173,14 @@ async fn nobody_can_block_the_default_key_of_another_user() {
 
     eve.ok(&format!("key/rm?arg={USUAL_LABEL}")).await;
     assert_eq!(bob.ok(&publish).await.json(), own);
+
+    // Nor can the user displace it.
+    assert_eq!(bob.ok(&format!("key/gen?arg={USUAL_LABEL}")).await.json()["Name"], USUAL_LABEL);
+    assert_eq!(bob.ok(&publish).await.json(), own);
+    for label in [USUAL_LABEL, "self"] {
+        ctl(&cluster, 0, &["--basic-auth=bob:bob-password", "publish", label, "bafkqaaa"], "").await;
+        assert_eq!(bob.ok(&publish).await.json(), own);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -291,10 +299,11 @@ async fn a_restored_key_without_an_owner_does_not_take_the_key_name_of_a_user() 
     let own = ann.ok("key/gen?arg=site").await.json()["Id"].clone();
     as_ann(&cluster, 0, &["backup", "restore", target], "").await;
     assert_eq!(ann.ok("key/rm?arg=site").await.json()["Keys"][0]["Id"], own);
+    assert!(ann.call("key/rm?arg=site").await.text().contains("no key named"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_list_has_each_key_name_once() {
+async fn a_key_name_never_passes_to_the_key_of_another_user() {
     let cluster = with_tenants().await;
     let ann = Rpc(&cluster, ANN);
     let own = ann.ok("key/gen?arg=Key_A").await.json()["Id"].clone();
@@ -304,8 +313,37 @@ async fn a_key_list_has_each_key_name_once() {
 
     let list = ann.ok("key/list").await.json();
     let name_of = |id| list["Keys"].as_array().unwrap().iter().find(|key| key["Id"] == id).unwrap()["Name"].clone();
-    assert_eq!([name_of(own), name_of(of_bob.clone())], ["blog", "blog-2"]);
-    assert_eq!(ann.ok("key/rm?arg=blog-2").await.json()["Keys"][0]["Id"], of_bob);
+    assert_eq!(name_of(own), "blog");
+    ann.ok("key/rm?arg=blog").await;
+    assert!(ann.call("key/rm?arg=blog").await.text().contains("no key named"));
+    assert!(ann.call("name/publish?arg=bafkqaaa&key=blog").await.text().contains("no key by the given name"));
+    let title = name_of(of_bob.clone());
+    assert_eq!(ann.ok(&format!("key/rm?arg={}", title.as_str().unwrap())).await.json()["Keys"][0]["Id"], of_bob);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_administrator_never_gets_the_default_key_of_another_user() {
+    let cluster = with_tenants().await;
+    let ann = Rpc(&cluster, ANN);
+    let publish = "name/publish?arg=bafkqaaa";
+    ctl(&cluster, 0, &["--basic-auth=eve:eve-password", "publish", "self", "bafkqaaa"], "").await;
+    let of_eve = Rpc(&cluster, EVE).ok(publish).await.json();
+    as_ann(&cluster, 0, &["user", "set", "--role=admin", "eve"], "").await;
+    assert!(!ann.ok("key/list").await.text().contains("\"self\""));
+    as_ann(&cluster, 0, &["user", "rm", "eve"], "").await;
+    assert_ne!(ann.ok(publish).await.json()["Name"], of_eve["Name"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn administrators_keep_their_shared_default_key_whatever_becomes_of_its_owner() {
+    let cluster = with_tenants().await;
+    let ann = Rpc(&cluster, ANN);
+    as_ann(&cluster, 0, &["user", "set", "--role=admin", "bob"], "").await;
+    let shared = Rpc(&cluster, BOB).ok("key/gen?arg=self").await.json();
+    for change in [&["user", "set", "--role=pin", "bob"][..], &["user", "rm", "bob"]] {
+        as_ann(&cluster, 0, change, "").await;
+        assert_eq!(ann.ok("key/list").await.json()["Keys"], json!([shared]));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

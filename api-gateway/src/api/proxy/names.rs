@@ -14,7 +14,7 @@ use super::Call;
 use super::cid_text::base_of_name;
 use super::respond::{self, Answer};
 use super::upload::Files;
-use crate::operations::{DEFAULT_KEY, MAX_WAIT, clean_path};
+use crate::operations::{MAX_WAIT, clean_path};
 
 impl Call<'_> {
     pub(super) async fn key_gen(&self) -> Result<Answer> {
@@ -107,7 +107,7 @@ impl Call<'_> {
     /// As in Kubo, a key can be given by its name or its ID, and only the default one need not be created first.
     async fn name_of_key(&self) -> Result<String> {
         let key = self.query.get("key");
-        if matches!(key, "" | DEFAULT_KEY) {
+        if matches!(key, "" | key::DEFAULT) {
             return self.operations.default_key(&self.user).await;
         }
         let id = pinfold_common::ids::parse_peer_id(key).ok().map(|id| id.to_bytes());

@@ -7,6 +7,9 @@ use rustls_pki_types::pem::PemObject as _;
 
 use crate::{Error, PeerId, Result};
 
+/// What Kubo calls its default key. It is also the label of the default key that administrators share.
+pub const DEFAULT: &str = "self";
+const USER_HASH_BYTES: usize = 6;
 /// An RSA key of 8,192 bits is smaller.
 pub const MAX_BYTES: usize = 8 * 1024;
 const MAX_NAME_BYTES: usize = 255;
@@ -16,6 +19,23 @@ const ED25519_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65
 /// What the owner of a name calls its key in Kubo's API.
 pub fn name_of(name: &Name) -> &str {
     if name.key_name.is_empty() { &name.name } else { &name.key_name }
+}
+
+/// The label of a user's own default key. If somebody else has taken it, the key gets this label with a number.
+pub fn default_label(user: &str) -> String {
+    // The names of users have characters that labels cannot have.
+    let hash = ring::digest::digest(&ring::digest::SHA256, user.as_bytes());
+    format!("{DEFAULT}-{}", hex::encode(&hash.as_ref()[..USER_HASH_BYTES]))
+}
+
+/// Whether a name has the label of its owner's default key, and no other key name.
+pub fn is_default(name: &Name) -> bool {
+    if !name.name.starts_with(DEFAULT) || !["", DEFAULT].contains(&name.key_name.as_str()) {
+        return false;
+    }
+    let is_number = |end: &str| end.strip_prefix('-').is_some_and(|number| number.parse::<u32>().is_ok());
+    name.name == DEFAULT
+        || name.name.strip_prefix(&default_label(&name.owner)).is_some_and(|end| end.is_empty() || is_number(end))
 }
 
 pub fn check_name(key_name: &str) -> Result<()> {
