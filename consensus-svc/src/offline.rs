@@ -74,6 +74,9 @@ pub struct ImportArgs {
     /// Cluster join one by one
     #[arg(long)]
     pub await_holders: bool,
+    /// Confirm that these users, whose accounts were created anew, are the same people as the owners of the pins in the file
+    #[arg(long, value_name = "USER,…", value_delimiter = ',')]
+    pub give_back: Vec<String>,
     /// Number of copies of every pin; overrides the file
     #[arg(long, allow_negative_numbers = true, value_name = "N")]
     #[arg(conflicts_with_all = ["replication_min", "replication_max"])]

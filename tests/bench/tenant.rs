@@ -57,8 +57,12 @@ pub async fn run(report: &mut Report, cluster: &Cluster) -> Result<(), BenchErro
 
 async fn add_tenant(cluster: &Cluster) -> Result<(), BenchError> {
     add_user(cluster).await?;
-    let user =
-        api::AddUserRequest { name: "bob".to_owned(), password: "bob-password".to_owned(), role: Role::Tenant.into() };
+    let user = api::AddUserRequest {
+        name: "bob".to_owned(),
+        password: "bob-password".to_owned(),
+        role: Role::Tenant.into(),
+        give_back: false,
+    };
     let mut request = tonic::Request::new(user);
     request.metadata_mut().insert("authorization", BASIC.parse()?);
     api::accounts_client::AccountsClient::new(cluster.peers[0].channel()?).add_user(request).await?;

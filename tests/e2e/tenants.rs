@@ -1,7 +1,7 @@
 //! Tests through the real APIs that users who do not trust each other neither see nor affect each other.
 
 use pinfold_common::formats::json::AddedJson;
-use pinfold_test_http::{Part, Reply, Request};
+use pinfold_test_http::{Client, Part, Reply, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
@@ -320,4 +320,48 @@ async fn a_name_does_not_wait_for_the_copies_of_another_user() {
     must(&cluster, "bob", &["publish", "--replication", "1", "blog", &cid]).await;
     let name = send(&cluster, BOB, "GET /names/blog").await.json();
     assert_eq!(name["cid"], cid, "{name}");
+}
+
+/// Returns Bob's events after a cursor, up to the first one that mentions `last`.
+async fn events_of_bob(cluster: &TestCluster, after: &str, last: &str) -> String {
+    let client = Client::new(&cluster.peer(0).api);
+    let request = Request::line(&format!("GET /events?after={after}")).header("Authorization", BOB);
+    let (sender, mut text) = tokio::sync::watch::channel(String::new());
+    let read = |piece: &[u8]| sender.send_modify(|text| text.push_str(&String::from_utf8_lossy(piece)));
+    tokio::select! {
+        ended = client.send_and_read(&request, read) => panic!("the events have ended: {:?}", ended.err()),
+        text = text.wait_for(|text| text.contains(last)) => text.unwrap().clone(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_removals_of_a_user_reach_a_later_one_of_that_name_only_on_request() {
+    let cluster = start(1).await;
+    make_tenants(&cluster).await;
+    let cid = add(&cluster, BOB, "name=payroll", b"salaries").await;
+    let events = events_of_bob(&cluster, "0", "payroll").await;
+    let cursor = events.lines().rev().find_map(|line| line.strip_prefix("id: ")).unwrap();
+    must(&cluster, "ann", &["user", "rm", "--remove-pins", "bob"]).await;
+    as_ann(&cluster, 0, &["user", "add", "--role=tenant", "bob"], "bob-password").await;
+
+    add(&cluster, BOB, "name=own-file", b"other").await;
+    eventually("the index has caught up", || async {
+        send(&cluster, BOB, "GET /search").await.text().contains("own-file")
+    })
+    .await;
+    for after in ["0", cursor] {
+        let events = events_of_bob(&cluster, after, "own-file").await;
+        assert!(!events.contains("payroll"), "{events}");
+    }
+    assert!(!must(&cluster, "bob", &["pin", "ls", "--removed"]).await.contains(&cid));
+    let (code, printed) = run_as(&cluster, "bob", &["pin", "restore", &cid, "--give-back=bob"]).await;
+    assert!(code != 0 && printed.contains("no pin of yours"), "{printed}");
+    for choice in [&[cid.as_str()][..], &["--owner=bob", &cid], &["--since=1h"]] {
+        let (code, printed) = run_as(&cluster, "ann", &[&["pin", "restore"], choice].concat()).await;
+        assert!(code != 0 && printed.contains("--give-back=bob"), "{printed}");
+    }
+    assert!(!must(&cluster, "bob", &["pin", "ls"]).await.contains(&cid));
+
+    must(&cluster, "ann", &["pin", "restore", "--since=1h", "--give-back=bob"]).await;
+    assert!(must(&cluster, "bob", &["pin", "ls"]).await.contains(&cid));
 }

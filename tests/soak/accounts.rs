@@ -14,7 +14,12 @@ use crate::cluster::Cluster;
 pub async fn add_administrator(cluster: &Cluster) -> Result<(), SoakError> {
     let (user, password) =
         (format!("operator-{:08x}", rand::random::<u32>()), format!("{:032x}", rand::random::<u128>()));
-    let request = api::AddUserRequest { name: user.clone(), role: Role::Admin.into(), password: password.clone() };
+    let request = api::AddUserRequest {
+        name: user.clone(),
+        role: Role::Admin.into(),
+        password: password.clone(),
+        give_back: false,
+    };
     cluster.ask("add a user", |client| add_user(client, request.clone())).await?;
     let access = Access { user, login: Some(Login::Password(password)), ..cluster.access() };
     let peer = cluster.steady();

@@ -3,6 +3,7 @@
 use pinfold_common::ids::shorten;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::{Error, Result};
+use pinfold_proto::api::AddUserRequest;
 use pinfold_proto::consensus::ChangeAccountsCall;
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::types::{self, Role};
@@ -30,12 +31,13 @@ impl Operations {
     }
 
     /// Adds a user and returns its role.
-    pub async fn add_user(&self, user: &User, name: String, role: i32, password: String) -> Result<Role> {
+    pub async fn add_user(&self, user: &User, request: AddUserRequest) -> Result<Role> {
         user.require(Permission::Admin)?;
+        let AddUserRequest { name, role, password, give_back } = request;
         let add = async {
             let password_hash = hash_password(password).await?;
             let new = types::User { name: name.clone(), role, password_hash, ..types::User::default() };
-            self.change_accounts(Change::AddUser(new)).await
+            self.change_accounts(if give_back { Change::AddHeir(new) } else { Change::AddUser(new) }).await
         };
         let added = add.await;
         audit::record(user, "add user", &name, &added);

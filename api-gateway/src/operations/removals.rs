@@ -1,6 +1,7 @@
 //! Lists removed requests, brings them back, and removes them for good. Only administrators can do the last two for
 //! other users.
 
+use pinfold_common::model::identity;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::phrases::count;
 use pinfold_common::model::pin::{Pin, PinRequest};
@@ -85,23 +86,33 @@ impl Operations {
         Ok(removals.into_iter().next().map(|removal| privacy::removal(&viewer, removal)))
     }
 
-    /// The own removals of a user begin with the account, because an earlier user may have had the same name.
+    /// The own removals of a user begin with the account; see [`identity::belongs_to`].
     async fn removals(&self, user: &User, selection: Selection, owner: Option<&str>) -> Result<RemovalsReply> {
         let is_only_own = !user.is_admin() && owner == Some(user.name());
         let request = RemovalsCall {
             selection: Some(selection),
             min_index: self.cluster.min_index(),
             user: owner.map(str::to_owned),
-            since_seconds: if is_only_own { self.created_seconds(user) } else { 0 },
+            since_seconds: if is_only_own { self.created(user).unwrap_or_default().seconds } else { 0 },
             without_purged: false,
         };
         call("list the removed pins", READ_DEADLINE, self.cluster.pins().removals(request)).await
     }
 
-    fn created_seconds(&self, user: &User) -> i64 {
-        let Some(directory) = self.accounts.current() else { return 0 };
-        let account = directory.accounts.users.iter().find(|account| account.name == user.name());
-        account.and_then(|account| account.created).map_or(0, |time| time.seconds)
+    /// When the account of a user was created. `None` if the user has none.
+    pub(super) fn created(&self, user: &User) -> Option<types::Time> {
+        self.accounts.current()?.accounts.users.iter().find(|account| account.name == user.name())?.created
+    }
+
+    /// Fails if one of these removals would come back for a later user with the name of its owner.
+    fn check_handover(&self, removals: &[Removal], give_back: &[String]) -> Result<()> {
+        let accounts = self.accounts.list()?;
+        let is_heir = |account: &&types::User| {
+            let mut named = removals.iter().filter(|removal| payer(&removal.owner) == account.name);
+            named.any(|removal| !identity::belongs_to(account.created, removal.time.unwrap_or_default().seconds))
+        };
+        let heirs = accounts.users.iter().filter(is_heir);
+        identity::check_handover(heirs.map(|account| (account.name.as_str(), account.role())), give_back)
     }
 
     /// Returns the removals that a restore or a purge is about, the newest first. Without an owner, these are the
@@ -136,10 +147,18 @@ impl Operations {
         Ok(format!("nothing was restored, because the content is pinned; for the pin of {owner}, add --owner {owner}"))
     }
 
-    /// Brings back removed requests. Changes nothing if their user has pinned the CID again.
-    pub async fn restore(&self, user: &User, cid: &Cid, owner: Option<&str>, if_gone: IfGone) -> Result<ChangedPin> {
+    /// Brings back removed requests. Changes nothing if their user has pinned the CID again. The users in `give_back`
+    /// also get the requests of earlier users with their names.
+    pub async fn restore(
+        &self,
+        user: &User,
+        cid: &Cid,
+        owner: Option<&str>,
+        if_gone: IfGone,
+        give_back: &[String],
+    ) -> Result<ChangedPin> {
         let viewer = user.require_own(Permission::Pin)?;
-        let restored = self.restore_if_removed(user, cid, owner, if_gone).await;
+        let restored = self.restore_if_removed(user, cid, owner, if_gone, give_back).await;
         audit::record(user, "restore", cid, &restored);
         let ChangedPin { reply, warning } = restored.map_err(|error| privacy::error(&viewer, error))?;
         Ok(ChangedPin { reply: privacy::reply(&viewer, reply), warning })
@@ -151,6 +170,7 @@ impl Operations {
         cid: &Cid,
         owner: Option<&str>,
         if_gone: IfGone,
+        give_back: &[String],
     ) -> Result<ChangedPin> {
         let current = self.cluster.get(cid.to_bytes(), Consistency::Local).await?;
         let mut removals = self.chosen_removals(user, cid, owner, current.pin.is_some()).await?;
@@ -163,6 +183,7 @@ impl Operations {
             return Ok(ChangedPin { reply, warning: self.unrestored(user, cid, owner).await? });
         }
         removals.retain(|removal| !removal.purged);
+        self.check_handover(&removals, give_back)?;
         let mut pin = revived(&removals, user.name(), Timestamp::now())
             .ok_or_else(|| Error::rejected("the pin has been purged, so it cannot be restored"))?;
 

@@ -5,11 +5,13 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use pinfold_common::Result;
+use pinfold_common::model::identity;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_proto::api;
 use pinfold_proto::api::pin_event::Kind;
 use pinfold_proto::storage::IndexedPin;
 use pinfold_proto::storage::indexed_pin::Membership;
+use pinfold_proto::types::Time;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -50,7 +52,14 @@ impl Operations {
             None if after.is_empty() => Start::At(Position::at(*changes.borrow())),
             None => Start::Reset,
         };
-        let watcher = Watcher { operations: self.clone(), viewer, store, changes, complete_since: 0 };
+        let watcher = Watcher {
+            operations: self.clone(),
+            viewer,
+            created: self.created(user),
+            store,
+            changes,
+            complete_since: 0,
+        };
         let replies = stream::unfold(Some((watcher, start)), |state| async move {
             let (mut watcher, start) = state?;
             match watcher.next(start).await {
@@ -96,6 +105,8 @@ enum Start {
 struct Watcher {
     operations: Operations,
     viewer: Viewer,
+    /// When the account of the viewer was created.
+    created: Option<Time>,
     store: Store,
     changes: watch::Receiver<i64>,
     /// Only deletions after this change are reported, because the client has never received pins that were deleted
@@ -120,6 +131,10 @@ impl Watcher {
             let Some(changes) = self.store.changes(position.read, complete_since, MAX_EVENTS).await? else {
                 return Ok(Some(self.reset()));
             };
+            // The pin may have been handed over, so the client must still learn that it is gone.
+            if changes.iter().any(|(change, entry)| *change > self.complete_since && self.is_of_earlier_user(entry)) {
+                return Ok(Some(self.reset()));
+            }
             let has_more = changes.len() == MAX_EVENTS;
             let events;
             (events, position) = self.events(position, changes).await?;
@@ -139,6 +154,12 @@ impl Watcher {
                 Some(Ok(Err(_))) | None => return Ok(None),
             }
         }
+    }
+
+    /// Whether an entry tells a tenant of the removal of a request that is older than the tenant's account.
+    fn is_of_earlier_user(&self, entry: &IndexedPin) -> bool {
+        let changed = entry.pin.as_ref().and_then(|pin| pin.timestamp).unwrap_or_default();
+        self.viewer.tenant() == Some(&entry.only_for) && !identity::belongs_to(self.created, changed.seconds)
     }
 
     /// Tells the client to discard all pins that it knows. The current pins follow.
@@ -163,7 +184,9 @@ impl Watcher {
         for (change, entry) in changes {
             position =
                 if self.viewer.tenant().is_some() { Position { read: change, ..start } } else { Position::at(change) };
-            let Some(kind) = kind_of(&entry, &self.viewer, is_new) else { continue };
+            let Some(kind) = kind_of(&entry, &self.viewer, is_new).filter(|_| !self.is_of_earlier_user(&entry)) else {
+                continue;
+            };
             let changed = entry.replicas.iter().filter(|replica| is_new(replica.change));
             let changed = changed.filter_map(|replica| Some(replica.info.as_ref()?.peer.clone())).collect();
             let pin = Some(found_pin(entry, &self.viewer, &unreachable, &directory)?);

@@ -3,6 +3,7 @@
 pub mod alert;
 pub mod content_backups;
 pub mod factors;
+pub mod identity;
 pub mod metric;
 pub mod names;
 pub mod peerset;

@@ -29,7 +29,9 @@ pub fn decide(before: &Accounts, change: Change, now: Timestamp, new_key: [u8; 3
     accounts.tokens.retain(|token| token.expire_at_seconds == 0 || token.expire_at_seconds > now.seconds);
     accounts.ended_sessions.retain(|ended| ended.end_seconds > now.seconds);
     match change {
-        Change::AddUser(user) => add_user(&mut accounts, User { created: Some(now.into()), ..user })?,
+        Change::AddUser(user) | Change::AddHeir(user) => {
+            add_user(&mut accounts, User { created: Some(now.into()), ..user })?
+        }
         Change::SetPassword(User { name, password_hash, .. }) => {
             find_user(&mut accounts, &name)?.password_hash = password_hash;
         }
@@ -79,7 +81,7 @@ pub fn decide(before: &Accounts, change: Change, now: Timestamp, new_key: [u8; 3
 /// so they identify the request.
 pub fn has_taken_effect(accounts: &Accounts, change: &Change) -> bool {
     match change {
-        Change::AddUser(new) => {
+        Change::AddUser(new) | Change::AddHeir(new) => {
             accounts.users.iter().any(|user| user.name == new.name && user.password_hash == new.password_hash)
         }
         Change::RemoveUser(name) => accounts.users.iter().all(|user| user.name != *name),

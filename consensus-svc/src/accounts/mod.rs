@@ -6,17 +6,18 @@ mod decide;
 mod reset;
 mod stream;
 
-use pinfold_common::model::phrases::count;
+use std::time::Duration;
+
+use pinfold_common::model::identity;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
-use pinfold_proto::consensus::{ChangeAccountsCall, ChangeAccountsReply};
+use pinfold_proto::consensus::{ChangeAccountsCall, ChangeAccountsReply, RemovalsCall};
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
-use pinfold_proto::types::Role;
 use rand::RngCore as _;
 
-use crate::cluster::{Cluster, Origin, Retry};
+use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::pinset::tally::Subject;
 use crate::pinset::{Outcome, Refusal};
 use crate::store::Facts;
@@ -45,6 +46,9 @@ pub async fn change(cluster: &Cluster, request: ChangeAccountsCall, origin: Orig
 async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {
     let mut new_key = [0; 32];
     rand::rng().fill_bytes(&mut new_key);
+    if let Change::AddUser(user) | Change::AddHeir(user) = change {
+        outwait_removals(cluster, &user.name).await?;
+    }
     for _ in 0..MAX_ATTEMPTS {
         let facts = cluster.state.facts();
         let before = facts.accounts.clone();
@@ -74,17 +78,26 @@ async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {
     Err(Error::unavailable(format!("the accounts kept changing; gave up after {MAX_ATTEMPTS} attempts")))
 }
 
-/// A new user owns the pins of a removed one with the same name. For a tenant, these may be the pins of a stranger.
+/// Removals have their time in whole seconds. Those of an earlier user must be older than a new account of that name.
+async fn outwait_removals(cluster: &Cluster, name: &str) -> Result<()> {
+    let now = Timestamp::now().seconds;
+    let call = RemovalsCall { user: Some(name.to_owned()), since_seconds: now, ..RemovalsCall::default() };
+    if !cluster.state.removals(call, now).await.map_err(unreadable)?.removals.is_empty() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
+}
+
+/// A new user would own the pins that a removed one with the same name has left.
 fn check_inheritance(cluster: &Cluster, change: &Change) -> Result<()> {
     let Change::AddUser(user) = change else { return Ok(()) };
-    let name = &user.name;
-    let pins = cluster.state.tallies().of(&Subject::User(name.clone())).pins;
-    if user.role() != Role::Tenant || pins == 0 {
+    // The first user is an administrator, even without a role.
+    if cluster.state.facts().accounts.users.is_empty()
+        || cluster.state.tallies().of(&Subject::User(user.name.clone())).pins == 0
+    {
         return Ok(());
     }
-    Err(Error::rejected(format!(
-        "a removed user {name} still has {}; choose another name, or run `ctl user rm --remove-pins {name}` first. To \
-         hand the pins over, add the user with the role pin, and then change the role",
-        count(pins, "pin")
-    )))
+    identity::check_handover([(user.name.as_str(), user.role())], &[]).map_err(|error| {
+        Error::rejected(format!("{}, or run `ctl user rm --remove-pins {}` first", error.message, user.name))
+    })
 }

@@ -292,7 +292,7 @@ mod tests {
         assert_eq!(check(JoinCall { addresses: None, ..good.clone() }), Err(Code::InvalidArgument));
         assert_eq!(check(JoinCall { multiaddresses: vec!["/x".into()], ..good.clone() }), Err(Code::InvalidArgument));
         assert_eq!(check(JoinCall { wire_version: "0.9".into(), ..good.clone() }), Err(Code::Incompatible));
-        let long = format!("1.{}1", "0".repeat(MAX_NAME_BYTES));
+        let long = format!("1.{}9", "0".repeat(MAX_NAME_BYTES));
         assert_eq!(check(JoinCall { wire_version: long, ..good.clone() }), Err(Code::InvalidArgument));
         assert_eq!(check(JoinCall { cluster_id: b"there".into(), ..good.clone() }), Err(Code::Incompatible));
         assert_eq!(check(JoinCall { node_id: 3, ..good.clone() }), Err(Code::Removed));

@@ -1,6 +1,6 @@
 //! `state import`: replaces the state with the pins of an export.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -8,12 +8,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pinfold_common::formats::export::{Entry, Pins};
+use pinfold_common::formats::pin_object;
 use pinfold_common::ids;
 use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::machine::member::Member;
 use pinfold_common::model::factors::Factors;
-use pinfold_common::model::phrases;
+use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::Pin;
+use pinfold_common::model::requests::Requests;
+use pinfold_common::model::{identity, phrases};
 use pinfold_common::size::number_text;
 use pinfold_proto::types;
 use rand::RngCore as _;
@@ -169,6 +172,7 @@ struct Overrides {
     factors: Factors,
     allocations: Vec<Vec<u8>>,
     holders: Holders,
+    give_back: Vec<String>,
 }
 
 /// Whether pins may move to other peers before the peers that hold them have joined.
@@ -188,6 +192,7 @@ impl Overrides {
             },
             allocations: parse_peers(&arguments.allocations)?,
             holders: if arguments.await_holders { Holders::Awaited } else { Holders::Replaced },
+            give_back: arguments.give_back.clone(),
         })
     }
 
@@ -238,6 +243,29 @@ impl From<crate::store::Error> for Failed {
     }
 }
 
+/// Finds the accounts that are younger than a record of their name in the export.
+struct Heirs<'a> {
+    accounts: BTreeMap<&'a str, &'a types::User>,
+    found: BTreeMap<&'a str, types::Role>,
+}
+
+impl Heirs<'_> {
+    fn of(accounts: &types::Accounts) -> Heirs<'_> {
+        Heirs {
+            accounts: accounts.users.iter().map(|user| (user.name.as_str(), user)).collect(),
+            found: BTreeMap::new(),
+        }
+    }
+
+    /// A line without a time has not been exported, but written for the present users.
+    fn note(&mut self, owner: &str, seconds: i64) {
+        let Some(account) = self.accounts.get(payer(owner)).copied() else { return };
+        if seconds > 0 && !identity::belongs_to(account.created, seconds) {
+            self.found.insert(&account.name, account.role());
+        }
+    }
+}
+
 async fn fill(
     replacement: &Replacement,
     reader: impl Read,
@@ -252,10 +280,12 @@ async fn fill(
     let mut object_count = 0;
     let mut last_progress = Instant::now();
     let mut holders = BTreeSet::new();
+    let mut heirs = Heirs::of(&initial.accounts);
     while let Some(entry) = pins.next_entry() {
         let pin = match entry.map_err(Failed::Input)? {
             Entry::Pin(pin) => overrides.apply(*pin).map_err(Failed::Input)?,
             Entry::PinObject(object) => {
+                heirs.note(&object.user, pin_object::created(object.id).seconds);
                 builder.put(std::mem::take(&mut batch)).await?;
                 objects.push(object);
                 object_count += 1;
@@ -265,6 +295,9 @@ async fn fill(
                 continue;
             }
         };
+        for request in Requests::without_labels(&pin).0 {
+            heirs.note(request.owner.as_str(), request.needs.changed_seconds);
+        }
         if overrides.holders == Holders::Awaited && holders.len() < MAX_HOLDERS {
             holders.extend(pin.allocations.iter().filter(|peer| **peer != initial.own.peer_id).cloned());
         }
@@ -278,6 +311,7 @@ async fn fill(
             eprintln!("{} objects read", number_text(count));
         }
     }
+    identity::check_handover(heirs.found, &overrides.give_back).map_err(Failed::Input)?;
     builder.put(batch).await?;
     builder.put_objects(objects).await?;
     if !holders.is_empty() {

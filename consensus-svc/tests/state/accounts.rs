@@ -4,12 +4,12 @@ use std::path::Path;
 
 use pinfold_common::security::password;
 use pinfold_proto::consensus::change_accounts_call::Change;
-use pinfold_proto::consensus::{ChangeAccountsCall, CreateBackupCall, WatchAccountsCall};
-use pinfold_proto::types::{Accounts, Role, Token, User};
+use pinfold_proto::consensus::{ChangeAccountsCall, CreateBackupCall, PinCall, UnpinCall, WatchAccountsCall};
+use pinfold_proto::types::{Accounts, PinRequest, Requester, Role, Token, User};
 use pinfold_test_support::wait::eventually;
 
 use super::{IPFS_CLUSTER_EXPORT, ok, pin_some};
-use crate::harness::{Cluster, Peer};
+use crate::harness::{Cluster, Peer, cid, request};
 
 pub async fn change(peer: &Peer, change: Change) {
     peer.accounts().change(ChangeAccountsCall { change: Some(change) }).await.unwrap();
@@ -99,4 +99,52 @@ async fn a_locked_out_operator_resets_an_administrator() {
     }
     let file = peers[2].path().join("reset-admin.json");
     eventually("the file is deleted", || async { !file.exists() }).await;
+}
+
+fn bob() -> User {
+    User { name: "bob".to_owned(), role: Role::Pin.into(), ..ann() }
+}
+
+/// Adds Ann and Bob, and lets Bob pin something. Returns Bob as a requester.
+async fn pin_for_bob(peer: &Peer) -> Option<Requester> {
+    change(peer, Change::AddUser(ann())).await;
+    change(peer, Change::AddUser(bob())).await;
+    let requester = Some(Requester { user: "bob".to_owned(), ..Requester::default() });
+    let request = Some(PinRequest { requester: requester.clone(), ..request(1) });
+    peer.pins().pin(PinCall { request, request_key: Vec::new() }).await.unwrap();
+    requester
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_user_gets_the_pins_of_a_removed_one_only_on_request() {
+    let (_cluster, peers) = Cluster::started(1).await;
+    pin_for_bob(&peers[0]).await;
+    change(&peers[0], Change::RemoveUser("bob".to_owned())).await;
+    let call = ChangeAccountsCall { change: Some(Change::AddUser(bob())) };
+    let refused = peers[0].accounts().change(call).await.unwrap_err();
+    assert!(refused.message().contains("--give-back=bob"), "{refused}");
+    change(&peers[0], Change::AddHeir(bob())).await;
+    assert_eq!(accounts(&peers[0]).await.users.len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_gives_pins_to_a_later_user_of_their_owners_name_only_on_request() {
+    let (_cluster, mut peers) = Cluster::started(1).await;
+    let peer = &mut peers[0];
+    let requester = pin_for_bob(peer).await;
+    peer.write_folder();
+    peer.stop().await.unwrap();
+    let (_, export, _) = peer.run_program(&["state", "export"], "");
+    ok(peer, &["state", "import", "-f"], &export);
+
+    peer.start(&[]).await;
+    peer.ready().await;
+    peer.pins().unpin(UnpinCall { cid: cid(1), requester, ..UnpinCall::default() }).await.unwrap();
+    change(peer, Change::RemoveUser("bob".to_owned())).await;
+    change(peer, Change::AddUser(bob())).await;
+    peer.stop().await.unwrap();
+    let (code, _, errors) = peer.run_program(&["state", "import", "-f"], &export);
+    assert!(code != 0 && errors.contains("--give-back=bob"), "{errors}");
+    assert!(ok(peer, &["state", "export"], "").contains("exported 0 pins"));
+    assert!(ok(peer, &["state", "import", "-f", "--give-back=bob"], &export).contains("imported 1 pin"));
 }

@@ -157,7 +157,12 @@ async fn change_accounts(cluster: &TestCluster, checks: &mut RefusalChecks<'_>) 
         ("ann", Role::Admin, "", INVALID, "password"),
         ("ann", Role::Pin, "a long password", REJECTED, "the first user must be an administrator"),
     ] {
-        let request = api::AddUserRequest { name: name.to_owned(), role: role.into(), password: password.to_owned() };
+        let request = api::AddUserRequest {
+            name: name.to_owned(),
+            role: role.into(),
+            password: password.to_owned(),
+            give_back: false,
+        };
         checks.record(&format!("add {name:.9}"), refusal(accounts.add_user(request).await, codes, "", message));
     }
     for name in ["ann", long.as_str()] {

@@ -155,7 +155,7 @@ async fn tenants_have_their_own_keys_and_removing_one_unpins_nothing() {
     assert!(as_ann(&cluster, 0, &["name", "ls"], "").await.contains("key \"Site.example.org\""));
     let ann = Rpc(&cluster, ANN);
     ann.ok("key/gen?arg=mine").await;
-    assert_eq!(ann.call("key/rename?arg=mine&arg=blog&force=true").await.status, 403);
+    assert_eq!(ann.ok("key/rename?arg=mine&arg=blog&force=true").await.json()["Overwrite"], false);
     assert_eq!(bob.ok("key/list").await.json()["Keys"].as_array().unwrap().len(), 2);
 }
 

@@ -28,8 +28,7 @@ impl accounts_server::Accounts for AccountsApi {
 
     async fn add_user(&self, request: Request<api::AddUserRequest>) -> Result<Response<api::AddUserReply>, Status> {
         let user = user_of(&request)?;
-        let api::AddUserRequest { name, role, password } = request.into_inner();
-        let role = self.0.add_user(&user, name, role, password).await?;
+        let role = self.0.add_user(&user, request.into_inner()).await?;
         Ok(Response::new(api::AddUserReply { role: role.into() }))
     }
 

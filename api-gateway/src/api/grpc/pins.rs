@@ -173,9 +173,9 @@ impl pins_server::Pins for PinsApi {
 
     async fn restore(&self, request: Request<api::RestoreRequest>) -> Result<Response<api::PinnedItem>, Status> {
         let user = user_of(&request)?;
-        let api::RestoreRequest { cid, force, owner } = request.into_inner();
+        let api::RestoreRequest { cid, force, owner, give_back } = request.into_inner();
         let if_gone = if force { IfGone::Restore } else { IfGone::Refuse };
-        Ok(with_warning(self.0.restore(&user, &cid_from_bytes(&cid)?, owner.as_deref(), if_gone).await?))
+        Ok(with_warning(self.0.restore(&user, &cid_from_bytes(&cid)?, owner.as_deref(), if_gone, &give_back).await?))
     }
 
     async fn get(&self, request: Request<api::GetRequest>) -> Result<Response<api::PinnedItem>, Status> {

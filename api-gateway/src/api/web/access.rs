@@ -6,6 +6,7 @@ use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;
+use pinfold_proto::api::AddUserRequest;
 use pinfold_proto::types::{self, Role};
 
 use super::Web;
@@ -242,7 +243,9 @@ pub async fn add_user(web: &Web, visitor: &Visitor, head: &Request<()>, form: &Q
     let role = if is_first { Role::Unspecified } else { parse_role(form.get("role"))? };
     let name = form.get("name").trim().to_owned();
     let password = form.get("password").to_owned();
-    web.operations.add_user(&visitor.user, name.clone(), role.into(), password.clone()).await?;
+    let request =
+        AddUserRequest { name: name.clone(), role: role.into(), password: password.clone(), give_back: false };
+    web.operations.add_user(&visitor.user, request).await?;
     if !is_first {
         return Ok(redirect(&format!("{ROOT}access?done=user-added")));
     }

@@ -1,9 +1,9 @@
 //! Properties of a pin that several users share.
 
-use pinfold_proto::types::OwnerOptions;
 use std::collections::BTreeMap;
 
 use pinfold_common::model::requests::has_root_everywhere;
+use pinfold_proto::types::OwnerOptions;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use pinfold_common::Code;
+use pinfold_common::model::identity;
 use pinfold_proto::api::{ListNamesRequest, ListUsersRequest, RestoreRecordsRequest, UserInfo};
 use pinfold_proto::types::configure_name::Existence;
 use pinfold_proto::types::{Accounts, ConfigureName, Name, Role, User};
@@ -27,9 +28,9 @@ pub fn check_give_back(saved: &Accounts, owners: &BTreeSet<String>, give_back: &
     check(saved, &without_pins)
 }
 
-/// Fails if pins of the backup would go to a tenant whose account is not the one in the backup, because that tenant may
-/// be a stranger. `owners` are the users who own these pins.
-pub async fn check_new_tenants(
+/// Fails if pins of the backup would go to an account that is not the one in the backup. `owners` are the users who own
+/// these pins.
+pub async fn check_handover(
     client: &Client,
     saved: &Accounts,
     owners: &BTreeSet<String>,
@@ -39,21 +40,10 @@ pub async fn check_new_tenants(
         return Ok(());
     }
     let is_saved = |user: &UserInfo| saved.users.iter().any(|old| old.name == user.name && old.created == user.created);
-    let mut tenants = client.accounts().list_users(ListUsersRequest {}).await?.into_inner().users;
-    tenants.retain(|user| user.role() == Role::Tenant && owners.contains(&user.name) && !is_saved(user));
-    if tenants.iter().all(|user| give_back.contains(&user.name)) {
-        return Ok(());
-    }
-    let names: Vec<&str> = tenants.iter().map(|user| user.name.as_str()).collect();
-    Err(Failure::local(
-        "restoring",
-        format_args!(
-            "the backup has pins of earlier users with the same names as {}; nothing was restored. If they are the same \
-             people, add --give-back={}. Otherwise, replace the new accounts by accounts with other names first",
-            count(names.len(), "new tenant"),
-            names.join(",")
-        ),
-    ))
+    let present = client.accounts().list_users(ListUsersRequest {}).await?.into_inner().users;
+    let heirs = present.iter().filter(|user| owners.contains(&user.name) && !is_saved(user));
+    identity::check_handover(heirs.map(|user| (user.name.as_str(), user.role())), give_back)
+        .map_err(|error| Failure::local("restoring", format_args!("nothing was restored, because {error}")))
 }
 
 /// `wanted` is the value of `--add-users`, in which no name stands for all. Returns the number of restored users.

@@ -48,6 +48,9 @@ pub struct PinRestore {
     /// Restore pins even if their content is gone, so that the peers fetch it from the IPFS network
     #[arg(long)]
     pub force: bool,
+    /// Confirm that these users, whose accounts were created anew, are the same people as the owners of the removed pins
+    #[arg(long, value_name = "USER,…", value_delimiter = ',')]
+    pub give_back: Vec<String>,
     #[command(flatten)]
     pub result: PinResult,
 }
@@ -124,7 +127,12 @@ fn print(list: &mut List, encoding: Encoding, removal: &Removal, content: Remove
 
 pub async fn restore(client: &Client, encoding: Encoding, arguments: PinRestore) -> Outcome {
     if let Some(cid) = &arguments.cid {
-        let request = api::RestoreRequest { cid: cid.to_bytes(), force: arguments.force, owner: arguments.owner };
+        let request = api::RestoreRequest {
+            cid: cid.to_bytes(),
+            force: arguments.force,
+            owner: arguments.owner,
+            give_back: arguments.give_back,
+        };
         let item = client.pins().restore(request).await?.into_inner();
         if !item.warning.is_empty() {
             output::note(&item.warning);
@@ -159,7 +167,7 @@ pub async fn restore(client: &Client, encoding: Encoding, arguments: PinRestore)
                 pins.push(Chosen { pin: pin.clone(), owner: Some(owner.to_owned()) });
             }
         }
-        bulk.restore(pins, arguments.force).await
+        bulk.restore(pins, arguments.force, &arguments.give_back).await
     };
     // A real restore asks for the content by itself.
     let first = api::RemovedRequest { after: String::new(), with_content: arguments.dry_run, only_restorable: true };

@@ -73,6 +73,9 @@ pub struct UserAdd {
     /// Permissions of the user. Required for all but the first user, who is always an administrator
     #[arg(long)]
     pub role: Option<RoleName>,
+    /// Confirm that this is the same person as the removed user of this name, whose pins the new user gets
+    #[arg(long, value_name = "USER")]
+    pub give_back: Option<String>,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -126,10 +129,11 @@ pub async fn set(client: &Client, arguments: UserSet) -> Outcome {
 }
 
 pub async fn add(client: &Client, arguments: UserAdd) -> Outcome {
-    let UserAdd { name, role } = arguments;
+    let UserAdd { name, role, give_back } = arguments;
     let role = role.map_or(Role::Unspecified, Into::into).into();
     let password = read_password(&name)?;
-    let request = api::AddUserRequest { name: name.clone(), role, password };
+    let request =
+        api::AddUserRequest { name: name.clone(), role, password, give_back: give_back.as_ref() == Some(&name) };
     let role = client.accounts().add_user(request).await?.into_inner().role();
     let role = role_name(role);
     output::note(format_args!("added {name} with the role {role}; every request to the cluster now needs credentials"));

@@ -96,6 +96,6 @@ pub fn restore_button(visitor: &Visitor, cid: &Cid, removal: &Removal) -> Markup
 pub async fn restore(web: &Web, visitor: &Visitor, text: &str, form: &Query<'_>) -> Result<Answer> {
     let cid = parse_cid(text)?;
     let owner = Some(form.get("owner")).filter(|owner| !owner.is_empty());
-    web.operations.restore(&visitor.user, &cid, owner, IfGone::Refuse).await?;
+    web.operations.restore(&visitor.user, &cid, owner, IfGone::Refuse, &[]).await?;
     Ok(redirect(&format!("{ROOT}pins/{cid}?done=restored")))
 }

@@ -58,12 +58,12 @@ pub struct Unpinning {
 
 /// A change that needs one request for each pin.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum Step<'a> {
     Unpin(Unpinning),
-    Restore { force: bool },
+    Restore { force: bool, give_back: &'a [String] },
 }
 
-impl Step {
+impl Step<'_> {
     async fn send(
         self,
         client: &Client,
@@ -78,7 +78,9 @@ impl Step {
             (Step::Unpin(Unpinning { purge, with_objects }), Some(owner)) => {
                 client.pins().unpin_for(api::UnpinForRequest { cid, owner, request_key, purge, with_objects }).await
             }
-            (Step::Restore { force }, owner) => client.pins().restore(api::RestoreRequest { cid, force, owner }).await,
+            (Step::Restore { force, give_back }, owner) => {
+                client.pins().restore(api::RestoreRequest { cid, force, owner, give_back: give_back.to_vec() }).await
+            }
         }
     }
 }
@@ -222,11 +224,11 @@ impl<'a> Bulk<'a> {
     }
 
     /// Restores removed pins at once.
-    pub async fn restore(&mut self, pins: Vec<Chosen>, force: bool) -> Outcome {
-        self.change_each(pins, Step::Restore { force }).await
+    pub async fn restore(&mut self, pins: Vec<Chosen>, force: bool, give_back: &[String]) -> Outcome {
+        self.change_each(pins, Step::Restore { force, give_back }).await
     }
 
-    async fn change_each(&mut self, pins: Vec<Chosen>, step: Step) -> Outcome {
+    async fn change_each(&mut self, pins: Vec<Chosen>, step: Step<'_>) -> Outcome {
         if self.run == Run::Dry {
             let name = |pin: &types::Pin| pin.options.as_ref().map(|options| options.name.clone()).unwrap_or_default();
             return pins.iter().try_for_each(|Chosen { pin, .. }| {
