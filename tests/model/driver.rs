@@ -257,7 +257,7 @@ impl Driver {
 
     async fn add_by_link(&self, peer: usize, user: User, file: File, terms: &str) -> Answer {
         let issued = self.rest(peer, as_user(user.text(), &format!("POST /upload-links?cid-version=1&{terms}"))).await;
-        let link = issued.expect("a link").json()["path"].as_str().expect("a path").to_owned();
+        let link = issued?.json()["path"].as_str().expect("a path").to_owned();
         // The other peers need the key of the link.
         self.settle().await;
         // Forms send text fields too, which do not count against the limit.
