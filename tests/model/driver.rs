@@ -6,6 +6,7 @@ use std::process::Stdio;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ctl::local::Programs;
 use ctl::local::cluster::Ipfs;
+use futures::FutureExt as _;
 use pinfold_test_http::{Client, Part, Reply, Request};
 use pinfold_test_support::wait::Wait;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
@@ -360,7 +361,13 @@ impl Driver {
         peer.stop().await;
         let line = format!("--config {} backup restore --force {}", peer.folder.display(), self.pinset_backup);
         let restored = self.run_ctl(&line).await;
-        self.bring_back(0).await;
+        self.restart(0).await;
+        // The peer may hold back the unpins of what the backup lacks, and settles only after an approval.
+        let approve = || self.admin(0, "approve --all").map(|_| false);
+        tokio::select! {
+        () = self.settle() => {}
+        failure = Wait::new("a settled peer").until(approve) => panic!("{failure:?}"),
+        }
         restored.map(drop)
     }
 
@@ -379,12 +386,16 @@ impl Driver {
     }
 
     pub async fn bring_back(&mut self, peer: usize) {
+        self.restart(peer).await;
+        self.settle().await;
+    }
+
+    async fn restart(&mut self, peer: usize) {
         self.away.clear();
         self.cluster.peer(peer).resume().await;
         self.cluster.cluster.wait_ready(TIMEOUT, |_, _| {}).await.expect("a cluster that is ready");
         self.cluster.wait_for_metric("freespace").await;
         self.connect();
-        self.settle().await;
     }
 }
 

@@ -367,7 +367,7 @@ impl Model {
         let Some(backup) = self.pinset_backup.clone() else { return };
         let present = self.promised(Progress::Complete);
         let dropped: Vec<Content> = self.requests().map(|(key, request)| key.content(&request)).collect();
-        self.unapproved.extend(dropped);
+        self.garbage.extend(dropped);
         self.pinset = backup.pinset;
         for (key, request) in &mut self.pinset.requests {
             if !key.content(request).blocks().is_subset(&present) {

@@ -105,8 +105,6 @@ pub struct Model {
     pub garbage: BTreeSet<Content>,
     /// Failed uploads, which may be served for another minute.
     pub failed: BTreeSet<Content>,
-    /// Pins that a restore has dropped. Peers may keep them until an operator approves.
-    pub unapproved: BTreeSet<Content>,
     pub content_backup: Option<Pinset>,
     pub pinset_backup: Option<Box<Model>>,
     /// The peer that is down.
@@ -153,7 +151,7 @@ impl Model {
             interrupted: BTreeSet::new(),
             garbage: BTreeSet::new(),
             failed: BTreeSet::new(),
-            unapproved: BTreeSet::new(),
+
             content_backup: None,
             pinset_backup: None,
             away: None,
@@ -208,8 +206,8 @@ impl Model {
     fn keepers(&self) -> impl Iterator<Item = (Content, u64)> {
         let requests = self.requests().map(|(key, request)| (key.content(&request), request.copies));
         let uploads = self.uploads.iter().map(|((_, content), upload)| (*content, *upload.copies.end()));
-        let others = self.unapproved.iter().chain(&self.failed).map(|content| (*content, self.setup.peers as u64));
-        requests.chain(uploads).chain(others)
+        let failed = self.failed.iter().map(|content| (*content, self.setup.peers as u64));
+        requests.chain(uploads).chain(failed)
     }
 
     pub fn may_be_served(&self) -> BTreeSet<Block> {
