@@ -21,8 +21,8 @@ use pinfold_test_support::scope::seed;
 use crate::operations::History;
 use crate::run::{Options, run};
 
-/// The seeds of `make test`.
-const FIXED_SEEDS: [u64; 3] = [0, 1, 8];
+/// Seeds whose histories take about a minute together.
+const FIXED_SEEDS: [u64; 3] = [1, 6, 12];
 
 /// The numbers in an environment variable, separated by spaces.
 fn numbers(variable: &str) -> Option<Vec<u64>> {
