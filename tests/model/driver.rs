@@ -394,7 +394,8 @@ impl Driver {
         self.away.clear();
         self.cluster.peer(peer).resume().await;
         self.cluster.cluster.wait_ready(TIMEOUT, |_, _| {}).await.expect("a cluster that is ready");
-        self.cluster.wait_for_metric("freespace").await;
+        // A full disk has no valid metric of its free space.
+        self.cluster.wait_for_metric("pinqueue").await;
         self.connect();
     }
 }
