@@ -22,7 +22,7 @@
 //! - `space/`: measures pins, and reports the usage. `ledger.rs` keeps the reservations of uploads, and `fetches.rs` stops
 //!   fetches that exceed a quota. Sums and reservations are part of the state (`pinset/tally.rs`, `reservations.rs`).
 //! - `survival/`: predicts outages, from the sums for each set of holders (`pinset/census.rs`).
-//! - `expiry/` removes expired requests, and `accounts/` has the users and tokens of the APIs.
+//! - `expiry.rs` removes expired requests if the `clocks/` agree, and `accounts/` has the users and tokens of the APIs.
 //! - `pinset/` is the replicated state machine (pure). `votes.rs` says who votes.
 //! - `raft/`: the only module that uses openraft. `election.rs` has the timers, which follow the round trips.
 //! - `store/`: the only module that uses sqlx, for `log.db` and `state.db`.
@@ -54,6 +54,7 @@
 pub mod accounts;
 pub mod allocation;
 pub mod changes;
+pub mod clocks;
 pub mod cluster;
 mod completion;
 pub mod config;

@@ -34,7 +34,7 @@ const PURE: [&str; 38] = [
     "api-gateway/src/certificates/schedule",
     "consensus-svc/src/pinset",
     "consensus-svc/src/repin/plan",
-    "consensus-svc/src/expiry/plan",
+    "consensus-svc/src/clocks/plan",
     "monitor-svc/src/latest_metrics",
     "monitor-svc/src/failure_detector",
     "monitor-svc/src/alerts",

@@ -178,7 +178,7 @@ async fn delete_expired(cluster: &Cluster, term: u64) -> Result<()> {
     if all.values().all(|reservation| reservation.expire_at_seconds > now) {
         return Ok(());
     }
-    let Ok(until) = crate::expiry::clocks(cluster, now).await.expired_until() else { return Ok(()) };
+    let Ok(until) = crate::clocks::read(cluster, now).await.expired_until() else { return Ok(()) };
     let expired = all.values().filter(|reservation| reservation.expire_at_seconds <= until);
     commit(cluster, term, expired.map(|one| replacing(one.id, Some(one), None)).collect()).await
 }

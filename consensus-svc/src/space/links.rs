@@ -49,7 +49,7 @@ pub(super) async fn forget_expired(cluster: &Cluster, term: u64) -> Result<()> {
     let now = Timestamp::now().seconds;
     let kept_for = GRACE_SECONDS + CLOCK_SECONDS;
     if cluster.state.has_links_before(now - kept_for).await.map_err(unreadable)?
-        && let Ok(until) = crate::expiry::clocks(cluster, now).await.expired_until()
+        && let Ok(until) = crate::clocks::read(cluster, now).await.expired_until()
     {
         cluster.propose(term, Kind::ForgetLinks(ForgetLinks { expired_before_seconds: until - kept_for })).await?;
     }

@@ -1,22 +1,16 @@
-//! Removes expired requests in batches, on the leader. `plan` decides which pins have expired. It compares the clocks of
-//! the leader and of the other voters.
-
-pub mod plan;
+//! Removes expired requests in batches, on the leader. The `clocks` of the voters decide which have expired.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::model::requests::Requests;
-use pinfold_common::rpc::channel::call;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
-use pinfold_proto::ids::PeerBytes;
-use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 use tokio::time::Instant;
 
-use self::plan::{Blocked, Clocks};
+use crate::clocks::{self, plan::Blocked};
 use crate::cluster::Cluster;
 use crate::coordinator::proposal;
 use crate::pinset::{ItemOutcome, Outcome};
@@ -30,8 +24,6 @@ const BATCH_PINS: usize = 512;
 /// Minimum time between the starts of two batches, so that the connectors can keep up. If a batch takes long, the pause
 /// after it is equally long, so that client requests get at least half of the time.
 const BATCH_INTERVAL: Duration = Duration::from_millis(80);
-/// Deadline for asking the monitor for the voters' clocks.
-const VERDICTS_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Removes expired pins while this peer leads, until `shutdown`.
 pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
@@ -78,7 +70,7 @@ async fn remove_expired(cluster: &Cluster, term: u64) -> Result<(), Blocked> {
             return Ok(());
         }
     }
-    let until = clocks(cluster, now).await.expired_until()?;
+    let until = clocks::read(cluster, now).await.expired_until()?;
     loop {
         let started = Instant::now();
         let expired = match cluster.state.expiring(until, BATCH_PINS).await {
@@ -127,35 +119,6 @@ fn is_done(item: &ItemOutcome) -> bool {
         ItemOutcome::Removed(_) | ItemOutcome::Written(_) => true,
         ItemOutcome::Absent | ItemOutcome::Stale(_) => false,
     }
-}
-
-/// Returns the clocks of the voters. If the monitor does not answer, only the leader's clock is known.
-pub async fn clocks(cluster: &Cluster, leader: i64) -> Clocks {
-    let facts = cluster.state.facts();
-    let voters: Vec<&PeerBytes> = facts
-        .peers
-        .members()
-        .filter(|row| row.voter && row.node_id != cluster.node_id)
-        .map(|row| row.peer_id())
-        .collect();
-    if voters.is_empty() {
-        return Clocks { leader, others: Vec::new(), other_voters: 0 };
-    }
-    let mut monitor = cluster.own_monitor();
-    let verdicts = match call("ask for the voters' clocks", VERDICTS_DEADLINE, monitor.verdicts(VerdictsCall {})).await
-    {
-        Ok(reply) => reply.verdicts,
-        Err(error) => {
-            tracing::debug!(%error, "cannot read the voters' clocks");
-            Vec::new()
-        }
-    };
-    let others = verdicts
-        .iter()
-        .filter(|verdict| voters.contains(&verdict.peer_id()))
-        .filter_map(|verdict| verdict.wall_clock.map(|clock| clock.seconds))
-        .collect();
-    Clocks { leader, others, other_voters: voters.len() }
 }
 
 #[cfg(test)]
