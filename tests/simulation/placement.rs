@@ -83,6 +83,7 @@ impl Fleet {
             growth: Growth::ToMax,
             size_bytes,
             stocked: Vec::new(),
+            displaceable: Vec::new(),
         };
         let mut ranking = Ranking::new(&by, 1, &members, &Reservations::new(Instant::now()));
         match allocator::allocate(&mut ranking, &[item]).remove(0) {

@@ -341,6 +341,7 @@ impl Draft {
             growth: growth as i32,
             size_bytes: self.pin.size_bytes,
             stocked: PeerBytes::into_list(with_blocks.cloned()),
+            displaceable: Vec::new(),
         }
     }
 

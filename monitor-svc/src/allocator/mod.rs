@@ -46,6 +46,8 @@ pub struct Item {
     pub size_bytes: u64,
     /// Other peers that have the blocks already, and therefore need no free space.
     pub stocked: Vec<PeerId>,
+    /// The bytes that peers can free by giving up uploads without a pin.
+    pub displaceable: Vec<(PeerId, u64)>,
 }
 
 /// Valid replication factors.
@@ -139,7 +141,7 @@ fn every_live_peer(ranking: &Ranking) -> Outcome {
 /// Keeps the current holders whose copies count. Then adds peers up to `max`, or removes surplus holders.
 fn allocate_between(ranking: &mut Ranking, item: &Item, min: usize, max: usize) -> Outcome {
     let want = Want { cid_hash: hash_bytes(&item.cid), bytes: item.size_bytes as f64 };
-    let classes = classify(ranking, item);
+    let mut classes = classify(ranking, item);
     let held = classes.current.len();
     if held > max {
         let kept = keep_best(ranking, &classes.current, max, Want { bytes: 0.0, ..want });
@@ -153,7 +155,9 @@ fn allocate_between(ranking: &mut Ranking, item: &Item, min: usize, max: usize) 
     let needed = min.saturating_sub(held);
     let wanted = max - held;
     let candidates = classes.priority.len() + classes.available.len() + classes.degraded.len();
-    if candidates < needed {
+    if let Some(displacing) = displacing(ranking, item, &classes, needed.saturating_sub(candidates)) {
+        classes.degraded.extend(displacing);
+    } else {
         let excluded: HashSet<PeerId> = item.exclude.iter().copied().collect();
         let mut unsuitable = unsuitable(ranking, &excluded, &classes.current);
         if !classes.too_small.is_empty() {
@@ -183,6 +187,22 @@ fn allocate_between(ranking: &mut Ranking, item: &Item, min: usize, max: usize) 
         ranking.reserve(*pick, bytes);
     }
     Outcome::Peers(classes.current.iter().chain(&picks).map(|index| ranking.peer(*index).id).collect())
+}
+
+/// Chooses `count` peers that have room for a pin only if they give up uploads without a pin. `None` if there are fewer.
+fn displacing(ranking: &Ranking, item: &Item, classes: &Classes, count: usize) -> Option<Vec<u32>> {
+    let mut fitting = Vec::new();
+    for (peer, bytes) in item.displaceable.iter().filter(|(peer, _)| !item.exclude.contains(peer)) {
+        let Some(index) = ranking.find(peer).filter(|index| !classes.current.contains(index)) else { continue };
+        let is_full = ranking.peer(index).ineligibility.is_some_and(|reason| ranking.is_disk_full(reason));
+        let fits = ranking.unreserved_bytes(index) + *bytes as f64 >= item.size_bytes as f64;
+        if (is_full || classes.too_small.contains(&index)) && fits {
+            fitting.push(index);
+        }
+    }
+    // The peers with the most free space lose least.
+    fitting.sort_by(|one, other| ranking.unreserved_bytes(*other).total_cmp(&ranking.unreserved_bytes(*one)));
+    fitting.get(..count).map(<[u32]>::to_vec)
 }
 
 /// The peers that can hold a pin, without the excluded peers. No peer is in more than one of the lists.

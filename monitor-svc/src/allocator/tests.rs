@@ -155,6 +155,7 @@ pub fn item(number: u32, min: i32, max: i32) -> Item {
         growth: Growth::ToMax,
         size_bytes: 0,
         stocked: Vec::new(),
+        displaceable: Vec::new(),
     }
 }
 
@@ -491,6 +492,18 @@ fn a_pin_of_known_size_goes_only_where_it_fits() {
     let few = cluster.few(Item { size_bytes: 600, priority: cluster.ids("A"), ..item(2, 1, 1) });
     assert_eq!((few.candidates, few.full), (0, 3));
     assert_eq!(cluster.letters(Item { size_bytes: 600, stocked: cluster.ids("C"), ..item(3, 1, 1) }), "C");
+}
+
+#[test]
+fn a_pin_displaces_uploads_only_for_its_minimum_and_where_it_then_fits() {
+    let disks = || cluster(&["freespace"], 3).disks(&[(0, 100), (900, 2000), (1600, 2000)]);
+    let letters = |min, max| {
+        let mut cluster = disks();
+        let displaceable = cluster.ids("AC").into_iter().zip([50, 1000]).collect();
+        let sized = Item { size_bytes: 600, displaceable, ..item(1, min, max) };
+        if min < 3 { cluster.letters(sized) } else { format!("{} of 3", cluster.few(sized).candidates) }
+    };
+    assert_eq!([letters(1, 3), letters(2, 3), letters(3, 3)], ["B", "BC", "1 of 3"]);
 }
 
 #[test]

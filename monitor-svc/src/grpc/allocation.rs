@@ -47,6 +47,8 @@ fn decode(index: usize, item: wire::Item) -> Result<Item, MonitorError> {
         }
         peers_from_bytes(list).map_err(|error| wrong(format!("{name}: {error}")))
     };
+    let (displacing, bytes): (Vec<Vec<u8>>, Vec<u64>) =
+        item.displaceable.iter().map(|peer| (peer.peer_id.clone(), peer.bytes)).unzip();
     Ok(Item {
         factors: Factors::parse(item.replication_factor_min, item.replication_factor_max).map_err(wrong)?,
         current: peers("current", &item.current)?,
@@ -55,6 +57,7 @@ fn decode(index: usize, item: wire::Item) -> Result<Item, MonitorError> {
         growth: Growth::try_from(item.growth).map_err(|_| wrong(format!("unknown growth {}", item.growth)))?,
         size_bytes: item.size_bytes,
         stocked: peers("stocked", &item.stocked)?,
+        displaceable: peers("displaceable", &displacing)?.into_iter().zip(bytes).collect(),
         cid: item.cid,
     })
 }

@@ -334,5 +334,6 @@ fn item(question: &monitor::Item) -> allocator::Item {
         growth: question.growth(),
         size_bytes: question.size_bytes,
         stocked: Vec::new(),
+        displaceable: Vec::new(),
     }
 }

@@ -59,6 +59,7 @@ pub fn question(pin: &types::Pin, holders: &Holders) -> monitor::Item {
         growth: monitor::item::Growth::IfBelowMin as i32,
         size_bytes: pin.size_bytes,
         stocked: pin.leaving.clone(),
+        displaceable: Vec::new(),
     }
 }
 
