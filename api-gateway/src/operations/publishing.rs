@@ -13,9 +13,10 @@ use pinfold_proto::consensus::change_name_call::Change;
 use pinfold_proto::consensus::{ReadNamesCall, UnpinCall};
 use pinfold_proto::types::{Name, NameVersion, PublishName, PublishSettings};
 use tokio::time::{Instant, timeout_at};
+use tracing::Instrument as _;
 
-use super::add::AddParams;
 use super::add::version::{self, Piece};
+use super::add::{AddParams, RunningUpload};
 use super::{MAX_WAIT, Operations, Permission, audit, privacy};
 use crate::auth::User;
 
@@ -147,7 +148,25 @@ impl Operations {
     }
 
     /// Publishes the root of an upload with [`Operations::version_params`]. If that is refused, the root is unpinned.
-    pub async fn publish_upload(&self, user: &User, request: PublishName, root: &Cid) -> Result<Name> {
+    /// `request` is called when the upload has ended.
+    pub async fn publish_upload(
+        &self,
+        user: &User,
+        upload: RunningUpload,
+        request: impl FnOnce() -> PublishName + Send + 'static,
+    ) -> Result<Name> {
+        let (operations, user) = (self.clone(), user.clone());
+        // A client that disconnects after its last byte must not leave a pin that the name does not list.
+        let publishing = async move {
+            let root = upload.root().await?;
+            operations.publish_root(&user, request(), &root).await
+        };
+        tokio::spawn(publishing.in_current_span())
+            .await
+            .map_err(|error| Error::internal(format!("publish: {error}")))?
+    }
+
+    pub(super) async fn publish_root(&self, user: &User, request: PublishName, root: &Cid) -> Result<Name> {
         let label = request.name.clone();
         let published = self.publish(user, PublishName { cid: root.to_bytes(), ..request }).await;
         if !published.as_ref().is_err_and(|error| error.code == Code::OutcomeUnknown) {
@@ -189,7 +208,7 @@ impl Operations {
         let params = self.version_params(user, &request).await?;
         let root = version::store(&self.uploads.for_next_upload(user), &params, pieces).await;
         let root = root.map_err(|error| privacy::error(&user.viewer(), error))?;
-        self.publish_upload(user, request, &root).await
+        self.publish_root(user, request, &root).await
     }
 
     /// Waits until the pending version of a name is no longer pending, but not longer than `limit`. Fails if another

@@ -56,10 +56,8 @@ impl Call<'_> {
             ..of_version
         };
         let read = |inputs| multipart::feed(body, boundary, inputs, oneshot::channel().0);
-        let mut running = operations.start_add(self.user.clone(), ready(Ok(params)), read);
-        while running.events.recv().await.is_some() {}
-        let root = running.finish().await?.root;
-        let published = operations.publish_upload(&self.user, request, &root).await?;
+        let upload = operations.start_add(self.user.clone(), ready(Ok(params)), read);
+        let published = operations.publish_upload(&self.user, upload, move || request).await?;
         self.moved(published, wait).await
     }
 

@@ -6,7 +6,7 @@ use axum::body::Body;
 use http::HeaderMap;
 use maud::{Markup, html};
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Cid, Error, Result};
+use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;
 use pinfold_proto::types::Kept;
 use tokio::sync::oneshot;
@@ -19,7 +19,7 @@ use super::respond::{Answer, redirect};
 use super::routes::ROOT;
 use super::visitor::{Visitor, check_form};
 use crate::api::multipart::{self, Form};
-use crate::operations::add::{AddParams, Shape};
+use crate::operations::add::{AddParams, RunningUpload, Shape};
 
 pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     visitor.user.require_own(Permission::Pin)?;
@@ -98,18 +98,19 @@ fn cid_form(visitor: &Visitor, options: &Markup) -> Markup {
 
 /// Adds the files of a form. Responds when the content is stored and pinned.
 pub async fn upload(web: &Arc<Web>, visitor: &Visitor, headers: &HeaderMap, body: Body) -> Result<Answer> {
-    let root = receive(web, visitor, headers, body, |form| std::future::ready(params(&form))).await?;
+    // The browser itself shows the progress of the upload.
+    let root = receive(web, visitor, headers, body, |form| std::future::ready(params(&form)))?.root().await?;
     Ok(redirect(&format!("{ROOT}pins/{root}?done=added")))
 }
 
-/// Stores the files of an [`upload_form`], and returns their root. `params` is called once the form has been checked.
-pub async fn receive<F>(
+/// Begins to store the files of an [`upload_form`]. `params` is called once the form has been checked.
+pub fn receive<F>(
     web: &Arc<Web>,
     visitor: &Visitor,
     headers: &HeaderMap,
     body: Body,
     params: impl FnOnce(Form) -> F + Send + 'static,
-) -> Result<Cid>
+) -> Result<RunningUpload>
 where
     F: Future<Output = Result<AddParams>> + Send,
 {
@@ -122,10 +123,7 @@ where
         params(form).await
     };
     let read = |inputs| multipart::feed_form(body, boundary, inputs, sender);
-    let mut running = web.operations.start_add(visitor.user.clone(), params, read);
-    // Ignore the events, because the browser itself shows the progress of the upload.
-    while running.events.recv().await.is_some() {}
-    Ok(running.finish().await?.root)
+    Ok(web.operations.start_add(visitor.user.clone(), params, read))
 }
 
 fn params(form: &Form) -> Result<AddParams> {

@@ -117,9 +117,9 @@ pub async fn upload(web: &Arc<Web>, visitor: &Visitor, name: &str, headers: &Hea
         params.shape.wrap_with_directory = form.is_wrapped();
         Ok(params)
     };
-    let root = receive(web, visitor, headers, body, params).await?;
-    let request = request.lock().clone();
-    published(web, visitor, web.operations.publish_upload(&visitor.user, request, &root).await?).await
+    let upload = receive(web, visitor, headers, body, params)?;
+    let name = web.operations.publish_upload(&visitor.user, upload, move || request.lock().clone()).await?;
+    published(web, visitor, name).await
 }
 
 pub async fn roll_back(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {

@@ -67,7 +67,7 @@ impl Operations {
         let added = shown(user, added);
         match publish {
             Some(publish) => {
-                self.publish_upload(user, publish, &added?.root).await.map(Box::new).map(Uploaded::Published)
+                self.publish_root(user, publish, &added?.root).await.map(Box::new).map(Uploaded::Published)
             }
             None => added.map(Box::new).map(Uploaded::Pinned),
         }

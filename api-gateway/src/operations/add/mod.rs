@@ -183,6 +183,12 @@ impl RunningUpload {
     pub async fn finish(self) -> Result<Done> {
         self.work.await.unwrap_or_else(|error| Err(Error::internal(format!("add: {error}"))))
     }
+
+    /// Waits for the root, and ignores the events.
+    pub async fn root(mut self) -> Result<Cid> {
+        while self.events.recv().await.is_some() {}
+        Ok(self.finish().await?.root)
+    }
 }
 
 impl Operations {
