@@ -42,7 +42,7 @@ pub enum Extent {
     Root,
 }
 
-fn client(cluster: &Cluster, peers: &PeerTable, peer: &PeerBytes) -> Result<HoldingsClient<Channel>> {
+pub fn client(cluster: &Cluster, peers: &PeerTable, peer: &PeerBytes) -> Result<HoldingsClient<Channel>> {
     let row = peers.member(peer).ok_or_else(|| Error::unavailable("not a member"))?;
     let address = row.addresses.as_ref().map(|addresses| addresses.connector.as_str()).unwrap_or_default();
     let channel = cluster.channels.to(ServiceKind::Connector, &peer_from_bytes(peer)?, address);

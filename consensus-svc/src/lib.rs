@@ -19,8 +19,9 @@
 //!   snapshots; changes of the cluster secret. Raft's configuration follows the peerset.
 //! - `repin/`: detects failed peers, moves their pins, restores the spread, and rebalances. `plan/` decides (pure);
 //!   `plan/copies.rs` says whether a pin is lost, and `plan/balance.rs` which copies move.
-//! - `space/`: measures pins, and reports the usage. `ledger.rs` keeps the reservations of uploads, and `fetches.rs` stops
-//!   fetches that exceed a quota. Sums and reservations are part of the state (`pinset/tally.rs`, `reservations.rs`).
+//! - `space/`: measures pins, and reports the usage. `charges.rs` adds up what a user pays for, `ledger.rs` keeps the
+//!   records of unfinished uploads, `unpinned/` those of uploads without a pin, and `fetches.rs` stops fetches that exceed a
+//!   quota. Sums and records are part of the state (`pinset/tally.rs`, `reservations.rs`, `unpinned.rs`).
 //! - `survival/`: predicts outages, from the sums for each set of holders (`pinset/census.rs`).
 //! - `expiry.rs` removes expired requests if the `clocks/` agree, and `accounts/` has the users and tokens of the APIs.
 //! - `pinset/` is the replicated state machine (pure). `votes.rs` says who votes.
@@ -62,6 +63,7 @@ pub mod contacts;
 mod content_backups;
 pub mod coordinator;
 mod copies;
+mod credits;
 pub mod error;
 pub mod expiry;
 pub mod grpc;
@@ -427,6 +429,7 @@ async fn serve_member(
         own_bytes: own.into(),
         successions: Default::default(),
         quota_turn: Default::default(),
+        credits: Default::default(),
         node_id: member.node_id,
         state: stores.state.clone(),
         raft: raft.clone(),
@@ -452,7 +455,7 @@ async fn serve_member(
         coordinator,
         membership: membership.clone(),
         repin: repin.clone(),
-        meter: Arc::default(),
+        allocator: allocator.clone(),
         secret: secret.clone(),
         log_levels: LogLevels::default(),
         shutdown: end.clone(),
@@ -483,6 +486,7 @@ async fn serve_member(
     tasks.spawn(essential("names", names.run(stop()), stop()));
     tasks.spawn(essential("usage records", space::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("reservations", space::ledger::expire(cluster.clone(), stop()), stop()));
+    tasks.spawn(essential("uploads without a pin", space::unpinned::upkeep::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("backup metric", content_backups::export_metric(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("allocation prefetcher", allocator.prefetch(stop()), stop()));
     tasks.spawn(essential("re-pinning", repin::run(repin.clone(), stop()), stop()));

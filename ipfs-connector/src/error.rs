@@ -27,6 +27,12 @@ pub enum ConnectorError {
     Service(#[from] Error),
 }
 
+impl From<ipfs_blockstore::StoreError> for ConnectorError {
+    fn from(error: ipfs_blockstore::StoreError) -> ConnectorError {
+        ConnectorError::Node(error.into())
+    }
+}
+
 impl From<ConnectorError> for Error {
     fn from(error: ConnectorError) -> Error {
         let message = error.to_string();

@@ -8,10 +8,10 @@
 //!
 //! - `tracker/`: makes the IPFS node follow the pinset; see below. `verifier.rs` and `survey.rs` find damaged copies,
 //!   and `adoption.rs` takes over the pins of an earlier peer.
-//! - `upload.rs` receives uploads, checks that they are complete, and protects them with a lease. `offers.rs` says
-//!   which blocks need not be sent, and `reservations.rs` gives up what no reservation pays for.
-//! - `leases/` and `collection.rs` tell garbage collection what to keep. `reclaim.rs` decides when the embedded node
-//!   collects by itself, and `purges/` deletes purged pins. `unpinned/` decides when kept uploads without a pin go.
+//! - `receiving/`: stores the blocks of uploads, and checks that they are complete. `offers.rs` says which blocks need
+//!   not be sent.
+//! - `holds/`: keeps these blocks until a pin does, or until the log ends their record. `hold_table/` stores the holds.
+//! - `freeing/`: tells garbage collection what to keep, collects by itself, and deletes purged pins.
 //! - `data_folder.rs` tells a disk that is not mounted from a new one.
 //! - `node/`: the trait `IpfsNode`, the adapter of the embedded node, and the other peers as a source of blocks.
 //!   `kubo/` is the adapter of Kubo, and `health.rs` knows whether the node is up.
@@ -29,34 +29,28 @@
 //! 3. Progress is kept in memory; the result and the next retry are stored in the table. Under a quota, `meter.rs`
 //!    reports the fetched bytes, and the leader stops a fetch that exceeds it.
 
-mod collection;
 mod config;
 mod data_folder;
 mod error;
+mod freeing;
 mod gateway;
 mod grpc;
 mod health;
+mod hold_table;
+mod holds;
 mod informer;
 pub mod kubo;
-mod leases;
 mod metric_help;
 mod names;
 mod network;
 pub mod node;
-mod offers;
 mod program;
 mod providers;
-mod purges;
-mod reclaim;
-mod remainders;
-mod reservations;
-mod single_blocks;
+mod receiving;
 mod swarm;
 pub mod take_over;
 mod tracker;
 mod trigger;
-mod unpinned;
-mod upload;
 
 use std::os::fd::AsFd as _;
 use std::path::PathBuf;
@@ -65,6 +59,7 @@ use std::time::Duration;
 
 pub use config::{Backend, Config};
 use data_folder::DataFolder;
+use freeing::{Collector, purges, reclaim};
 use gateway::{BesideKubo, GatewayPorts, Holders, Pinset};
 use ipfs_gateway::Denylist;
 use ipfs_network::Mode;
@@ -271,16 +266,19 @@ async fn run_with(
     let (caught_up, is_caught_up) = watch::channel(false);
     let causes = tracker::causes::Causes::default();
     let repair_rate = ByteRate::default();
+    let hold_table = hold_table::Table::open(node.embedded().cloned(), &folder)?;
+    let consensus = channels.to(ServiceKind::Consensus, &own, &config.consensus);
     let (queue, queue_task) = tracker::queue::create(tracker::queue::Dependencies {
         store: store.clone(),
         node: node.clone(),
+        holds: hold_table.clone(),
         health: health.clone(),
         trigger: trigger.clone(),
         causes: causes.clone(),
         concurrent_pins: config.tracker.concurrent_pins,
         unpin_disable: config.tracker.unpin_disable,
         caught_up: is_caught_up.clone(),
-        consensus: channels.to(ServiceKind::Consensus, &own, &config.consensus),
+        consensus: consensus.clone(),
         repair_rate: repair_rate.clone(),
         shutdown: shutdown.clone(),
     });
@@ -299,19 +297,15 @@ async fn run_with(
         health: health.clone(),
         node: node.clone(),
         own: own.to_bytes().into(),
+        consensus: consensus.clone(),
         unfinished_pins: tracker::UnfinishedPins::default(),
     };
-    let leases = leases::Leases::open(&folder)?;
-    let consensus = channels.to(ServiceKind::Consensus, &own, &config.consensus);
-    let reservations = reservations::Reservations::new(tracker.clone(), leases.clone(), consensus.clone(), own);
-    let collector = collection::Collector {
-        reservations: reservations.clone(),
-        unpinned: unpinned::Review::new(tracker.clone(), leases.clone()),
-        tracker: tracker.clone(),
-        leases: leases.clone(),
-        channels: channels.clone(),
-        consensus: config.consensus.clone(),
+    let store_folder = match &config.backend {
+        Backend::Embedded(embedded) => Some(embedded.folder.as_path()),
+        Backend::Kubo(_) => None,
     };
+    let holds = holds::Holds::new(hold_table, tracker.clone(), own, store_folder);
+    let collector = Collector::new(tracker.clone(), holds.clone(), channels.clone(), peers.clone());
     let records =
         Records { routers: config.routers.clone(), network: node.embedded().and_then(EmbeddedNode::network).cloned() };
     let is_public = records.network.as_ref().is_some_and(|network| network.config().mode == Mode::Public);
@@ -378,7 +372,7 @@ async fn run_with(
     };
     let shared = grpc::Shared {
         tracker: tracker.clone(),
-        uploads: upload::Uploads::new(tracker.clone(), leases, reservations, shutdown.clone()),
+        uploads: receiving::Uploads::new(tracker.clone(), holds.clone(), shutdown.clone()),
         collector: collector.clone(),
         changed_statuses: grpc::ChangedStatuses::default(),
         node: node.clone(),
@@ -409,7 +403,7 @@ async fn run_with(
     let node_failures = tracker::node_failures::watch(store.clone(), health.clone(), stop());
     tasks.spawn(essential("node failures", node_failures, stop()));
     if let Some(node) = node.embedded().cloned() {
-        let maintenance = maintain(node, collector.clone(), folder.clone(), data_folder, stop());
+        let maintenance = maintain(node, collector, folder.clone(), data_folder, stop());
         tasks.spawn(essential("automatic collection", maintenance, stop()));
     }
     if let Some(network) = network {
@@ -437,7 +431,8 @@ async fn run_with(
     tasks.spawn(essential("check", check.run(stop()), stop()));
     tasks.spawn(essential("verifier", verifier_task.run(stop()), stop()));
     tasks.spawn(essential("survey", survey.run(stop()), stop()));
-    tasks.spawn(essential("leases", collector.tidy(stop()), stop()));
+    let end = stop();
+    tasks.spawn(essential("holds", async move { end.race(holds.run()).await.unwrap_or_default() }, stop()));
     tasks.spawn(essential("informers", publisher.run(stop()), stop()));
     tasks.spawn(essential("swarm connect", swarm.run(stop()), stop()));
     tasks.spawn(essential("gauges", gauges(tracker, stop()), stop()));
@@ -455,12 +450,11 @@ async fn run_with(
 /// Frees the space of the embedded node and watches its folder, until `shutdown`. Call this before the tracker moves.
 fn maintain(
     node: EmbeddedNode,
-    collector: collection::Collector,
+    collector: Collector,
     folder: PathBuf,
     data_folder: Option<DataFolder>,
     shutdown: Shutdown,
 ) -> impl Future<Output = ()> {
-    let review = collector.unpinned.clone();
     let start = collector.tracker.store.cursor();
     let purger =
         purges::Purger { node: node.clone(), collector: collector.clone(), file: folder.join(purges::FILE), start };
@@ -475,7 +469,7 @@ fn maintain(
         };
         let reclaiming = worker.supervise(|| reclaimer.run());
         let purging = worker.supervise(|| purger.run());
-        let work = async { tokio::join!(reclaiming, purging, review.run(&node), watching) };
+        let work = async { tokio::join!(reclaiming, purging, watching) };
         shutdown.race(work).await;
     }
 }

@@ -29,12 +29,13 @@ fn product() -> impl Iterator<Item = &'static str> {
 }
 
 /// Modules that must contain only pure functions, even if their documentation does not say so.
-const PURE: [&str; 38] = [
+const PURE: [&str; 39] = [
     "api-gateway/src/certificates/failure",
     "api-gateway/src/certificates/schedule",
     "consensus-svc/src/pinset",
     "consensus-svc/src/repin/plan",
     "consensus-svc/src/clocks/plan",
+    "consensus-svc/src/space/limits",
     "monitor-svc/src/latest_metrics",
     "monitor-svc/src/failure_detector",
     "monitor-svc/src/alerts",

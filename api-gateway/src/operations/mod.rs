@@ -23,6 +23,7 @@ mod pin_list;
 mod pins;
 mod privacy;
 mod publishing;
+mod purges;
 mod reading;
 mod removals;
 mod restore;

@@ -3,23 +3,19 @@
 
 use pinfold_common::model::identity;
 use pinfold_common::model::names::payer;
-use pinfold_common::model::phrases::count;
 use pinfold_common::model::pin::{Pin, PinRequest};
 use pinfold_common::model::request::{Expiry, Kind, Needs, Owner, Request};
 use pinfold_common::model::requests::Requests;
-use pinfold_common::model::reservation::is_for_blocks;
 use pinfold_common::model::viewer::part_of_user;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api::RemovedReply;
-use pinfold_proto::consensus::CancelCall;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Consistency, PinCall, PinReply, RemovalsCall, RemovalsReply, UnpinCall};
 use pinfold_proto::types::{Removal, RemovedContent};
 use pinfold_proto::{Permission, types};
 
-use super::add::recount_unpinned;
 use super::{Operations, audit, privacy};
 use crate::auth::User;
 use crate::cluster::{READ_DEADLINE, fanout};
@@ -87,7 +83,12 @@ impl Operations {
     }
 
     /// The own removals of a user begin with the account; see [`identity::belongs_to`].
-    async fn removals(&self, user: &User, selection: Selection, owner: Option<&str>) -> Result<RemovalsReply> {
+    pub(super) async fn removals(
+        &self,
+        user: &User,
+        selection: Selection,
+        owner: Option<&str>,
+    ) -> Result<RemovalsReply> {
         let is_only_own = !user.is_admin() && owner == Some(user.name());
         let request = RemovalsCall {
             selection: Some(selection),
@@ -117,7 +118,7 @@ impl Operations {
 
     /// Returns the removals that a restore or a purge is about, the newest first. Without an owner, these are the
     /// user's own, or for an administrator the last ones of a CID that is not pinned.
-    async fn chosen_removals(
+    pub(super) async fn chosen_removals(
         &self,
         user: &User,
         cid: &Cid,
@@ -226,93 +227,6 @@ impl Operations {
         let saved = Some(Box::new(pin.into()));
         let request = PinRequest { saved, ..request };
         self.cluster.pin(PinCall { request: Some(request.into()), request_key: Vec::new() }).await
-    }
-
-    /// Unpins a CID, and has its content deleted at once, unless other users need it or can restore it. Also works for a
-    /// request that is removed already. Without an owner, an administrator purges the CID for all users.
-    pub async fn purge(&self, user: &User, cid: &Cid, owner: Option<&str>, request_key: Vec<u8>) -> Result<ChangedPin> {
-        // The content may have been uploaded without a pin. That lease ends only while the pin exists.
-        if self.unfinished_uploads(user).await.is_ok_and(|uploads| uploads.iter().any(is_for_blocks)) {
-            recount_unpinned(self.cluster.as_ref()).await;
-        }
-        let purged = self.purge_requests(user, cid, owner, request_key).await?;
-        let owners: Vec<String> = match owner {
-            Some(owner) => vec![owner.to_owned()],
-            None if user.is_admin() => {
-                let removals =
-                    self.removals(user, Selection::Cid(cid.to_bytes()), None).await.unwrap_or_default().removals;
-                removals.iter().map(|removal| payer(&removal.owner).to_owned()).collect()
-            }
-            None => vec![user.name().to_owned()],
-        };
-        let notes = [purged.warning, self.purge_uploads(user, owners).await];
-        let notes: Vec<String> = notes.into_iter().filter(|note| !note.is_empty()).collect();
-        Ok(ChangedPin { reply: purged.reply, warning: notes.join("; ") })
-    }
-
-    /// Cancels the interrupted uploads of these users, because they may have blocks of purged content. Returns a note.
-    async fn purge_uploads(&self, user: &User, owners: Vec<String>) -> String {
-        let cancel = async {
-            let mut with_uploads: Vec<String> =
-                self.unfinished_uploads(user).await?.into_iter().map(|upload| upload.owner).collect();
-            with_uploads.retain(|owner| owners.contains(owner));
-            with_uploads.sort();
-            with_uploads.dedup();
-            let mut cancelled = 0;
-            for owner in with_uploads {
-                cancelled += self
-                    .cancel_uploads(CancelCall { owner: Some(owner), id: None, only_interrupted: true })
-                    .await?
-                    .len();
-            }
-            Ok::<_, Error>(cancelled)
-        };
-        match cancel.await {
-            Ok(0) => String::new(),
-            Ok(cancelled) => {
-                format!("cancelled {}, which may have had the content too", count(cancelled, "interrupted upload"))
-            }
-            Err(_) => "unfinished uploads may still have the content; see `ctl uploads ls`".to_owned(),
-        }
-    }
-
-    async fn purge_requests(
-        &self,
-        user: &User,
-        cid: &Cid,
-        owner: Option<&str>,
-        request_key: Vec<u8>,
-    ) -> Result<ChangedPin> {
-        let call = UnpinCall { purge: true, owner: owner.map(str::to_owned), ..UnpinCall::default() };
-        let reply = match self.unpin_with(user, cid, UnpinCall { request_key, ..call.clone() }).await {
-            Err(error) if [Code::NotFound, Code::PermissionDenied].contains(&error.code) => {
-                let removed_owner = Some(self.owner_to_purge(user, cid, owner).await?.ok_or(error)?);
-                self.unpin_with(user, cid, UnpinCall { removed_owner, ..call }).await?
-            }
-            purged => purged?,
-        };
-        if user.viewer().tenant().is_some() {
-            return Ok(ChangedPin { reply, warning: String::new() });
-        }
-        let warning = match self.removals(user, Selection::Cid(cid.to_bytes()), None).await {
-            Ok(left) if left.removals.iter().all(|removal| removal.purged) => "",
-            Ok(_) => "the content is not deleted yet, because other users can still restore it",
-            Err(_) => "it is unknown whether other users can still restore the content; see `ctl pin ls --removed`",
-        };
-        Ok(ChangedPin { reply, warning: warning.to_owned() })
-    }
-
-    /// Returns the owner of the removed request that a purge is about, if there is one.
-    async fn owner_to_purge(&self, user: &User, cid: &Cid, owner: Option<&str>) -> Result<Option<String>> {
-        let is_pinned = self.cluster.get(cid.to_bytes(), Consistency::Local).await?.pin.is_some();
-        let removals = if user.is_admin() && owner.is_none() {
-            let all = self.removals(user, Selection::Cid(cid.to_bytes()), None).await?.removals;
-            // What keeps the pin has to be removed first.
-            if is_pinned { Vec::new() } else { all }
-        } else {
-            self.chosen_removals(user, cid, owner, is_pinned).await?
-        };
-        Ok(removals.iter().find(|removal| !removal.purged).map(|removal| payer(&removal.owner).to_owned()))
     }
 
     /// Removes the requests of one user for a CID.

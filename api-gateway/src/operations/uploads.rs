@@ -1,17 +1,18 @@
-//! Lists and cancels unfinished uploads.
+//! Lists and cancels the uploads that are unfinished or have no pin.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_common::model::reservation::{id_text, is_for_blocks};
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::reservation::{id_text, is_finished};
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;
 use pinfold_proto::connector::UnfinishedUploadCall;
-use pinfold_proto::consensus::CancelCall;
-use pinfold_proto::types::{Reservation, ReservationsCall};
+use pinfold_proto::consensus::{CancelCall, UnpinnedCall};
+use pinfold_proto::types::{Reservation, ReservationsCall, ReservationsReply, UploadPosition};
 
-use super::add::Target;
+use super::add::{Target, compare_holds};
 use super::{Operations, audit};
 use crate::auth::User;
 use crate::cluster::{READ_DEADLINE, WRITE_DEADLINE};
@@ -20,15 +21,29 @@ use crate::cluster::{READ_DEADLINE, WRITE_DEADLINE};
 const END_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Operations {
-    /// The oldest comes first. Only administrators see the uploads of others.
-    pub async fn unfinished_uploads(&self, user: &User) -> Result<Vec<Reservation>> {
+    /// Returns one page, the oldest first. The first page has all unfinished uploads. Only administrators see the uploads
+    /// of others.
+    pub async fn list_uploads(&self, user: &User, after: Option<UploadPosition>) -> Result<ReservationsReply> {
         user.require_own(Permission::Read)?;
+        let mut space = self.cluster.space().max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let request =
+            UnpinnedCall { user: (!user.is_admin()).then(|| user.name().to_owned()), peer_id: Vec::new(), after };
+        let mut page = call("list the uploads", READ_DEADLINE, space.unpinned(request)).await?;
+        if after.is_none() {
+            page.reservations.extend(self.unfinished_uploads(user).await?);
+            page.reservations.sort_by_key(|upload| upload.started_seconds);
+        }
+        page.reservations = page.reservations.into_iter().map(|upload| self.shown_upload(upload)).collect();
+        Ok(page)
+    }
+
+    /// The caller checks the permission.
+    pub(super) async fn unfinished_uploads(&self, user: &User) -> Result<Vec<Reservation>> {
         let mut space = self.cluster.space().max_decoding_message_size(MAX_MESSAGE_BYTES);
         let mut all =
             call("list the uploads", READ_DEADLINE, space.reservations(ReservationsCall {})).await?.reservations;
         all.retain(|upload| !upload.cancelled && (user.is_admin() || upload.owner == user.name()));
-        all.sort_by_key(|upload| upload.started_seconds);
-        Ok(all.into_iter().map(shown).collect())
+        Ok(all)
     }
 
     pub async fn cancel_upload(&self, user: &User, id: u64) -> Result<Reservation> {
@@ -38,7 +53,7 @@ impl Operations {
         let unknown = || Error::not_found(format!("there is no upload {}; see `ctl uploads ls`", id_text(id)));
         let cancelled = cancelled.and_then(|mut cancelled| cancelled.pop().ok_or_else(unknown));
         audit::record(user, "cancel an upload", &id_text(id), &cancelled);
-        cancelled.map(shown)
+        cancelled.map(|upload| self.shown_upload(upload))
     }
 
     /// Returns those that it has cancelled. The caller checks the permission.
@@ -47,17 +62,36 @@ impl Operations {
         let cancelled = call("cancel the upload", WRITE_DEADLINE, space.cancel(request)).await?.reservations;
         let peers = Target::members(self.cluster.as_ref());
         let ending = async {
-            for upload in cancelled.iter().filter(|upload| !upload.key.is_empty() || is_for_blocks(upload)) {
+            for upload in cancelled.iter().filter(|upload| !upload.key.is_empty() && !is_finished(upload)) {
                 let end = UnfinishedUploadCall { upload: upload.key.clone(), end: true };
                 join_all(peers.iter().map(|peer| self.cluster.unfinished(*peer, end.clone(), END_DEADLINE))).await;
+            }
+            if cancelled.iter().any(is_finished) {
+                compare_holds(self.cluster.as_ref()).await;
             }
         };
         let _ = tokio::time::timeout(END_DEADLINE, ending).await;
         Ok(cancelled)
     }
-}
 
-/// The revision shows how busy the cluster is.
-fn shown(upload: Reservation) -> Reservation {
-    Reservation { key: Vec::new(), revision: 0, ..upload }
+    /// The revision and the holds show how busy the cluster is.
+    fn shown_upload(&self, mut upload: Reservation) -> Reservation {
+        if let Some(first) = upload.copies.first() {
+            upload.peer_id = first.peer_id.clone();
+            let view = self.cluster.view();
+            let members = view.peerset.peers.iter();
+            let holders =
+                members.filter(|peer| upload.copies.iter().any(|copy| copy.peer_id == peer.peer_id.to_bytes()));
+            let mut names: Vec<&str> = holders.map(|peer| peer.name.as_str()).collect();
+            names.sort_unstable();
+            let root = upload.roots.last().and_then(|root| cid_from_bytes(root).ok()).map(|root| root.to_string());
+            let what = format!("{} {}", upload.description, root.unwrap_or_default());
+            upload.description = format!("{} on {}", what.trim_start(), names.join(", "));
+        }
+        for copy in &mut upload.copies {
+            copy.hold = 0;
+            copy.parts.clear();
+        }
+        Reservation { key: Vec::new(), revision: 0, account: 0, ..upload }
+    }
 }

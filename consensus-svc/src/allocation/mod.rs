@@ -62,6 +62,30 @@ impl Allocator {
     /// Asks a monitor to choose peers for each pin. Returns the results in the order of `items`. Retries for up to
     /// [`RETRY_TIMEOUT`].
     pub async fn choose(&self, items: Vec<monitor::Item>) -> Result<Vec<monitor::Result>> {
+        let sums = self.cluster.state.unpinned_sums();
+        let keeping = sums.of_peers.iter().filter(|(_, sum)| sum.kept_bytes > 0);
+        let displaceable: Vec<monitor::Displaceable> = keeping
+            .map(|(peer, sum)| monitor::Displaceable { peer_id: peer.to_vec(), bytes: sum.kept_bytes })
+            .collect();
+        if displaceable.is_empty() {
+            return self.choose_with_room(items).await;
+        }
+
+        let mut results = self.choose_with_room(items.clone()).await?;
+        for (item, result) in items.into_iter().zip(&mut results) {
+            // An upload may yet be refused, so it displaces nothing.
+            let may_displace = item.size_bytes > 0 && item.growth() != monitor::item::Growth::ForBlocks;
+            let lacks_room = matches!(&result.result, Some(monitor::result::Result::TooFew(few)) if few.full > 0);
+            if may_displace && lacks_room {
+                let item = monitor::Item { displaceable: displaceable.clone(), ..item };
+                *result = self.choose_with_room(vec![item]).await?.swap_remove(0);
+            }
+        }
+        Ok(results)
+    }
+
+    /// The same, but never counts on the space of uploads without a pin.
+    pub async fn choose_with_room(&self, items: Vec<monitor::Item>) -> Result<Vec<monitor::Result>> {
         let mut results = Vec::with_capacity(items.len());
         let mut rest = items.into_iter().peekable();
         while rest.peek().is_some() {

@@ -217,12 +217,12 @@ impl LeaderCall for consensus::CancelCall {
     }
 }
 
-impl LeaderCall for consensus::UploadedCall {
-    type Reply = consensus::AllowanceReply;
-    const ACTION: &str = "ask the leader about the space of the cluster";
+impl LeaderCall for consensus::DecideCall {
+    type Reply = consensus::DecideReply;
+    const ACTION: &str = "ask the leader about uploads without a pin";
 
     async fn send(channel: Channel, request: Request<Self>) -> Answer<Self::Reply> {
-        space(channel).uploaded(request).await
+        forward(channel).decide(request).await
     }
 }
 

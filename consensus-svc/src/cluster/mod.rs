@@ -38,6 +38,7 @@ pub struct Cluster {
     pub successions: Successions,
     /// Locked while the leader admits what counts against a quota, so that each decision sees the earlier ones.
     pub quota_turn: tokio::sync::Mutex<()>,
+    pub credits: crate::credits::Credits,
 }
 
 impl Cluster {

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::batch::{Item, MAX_ATTEMPTS, OpenJob, Retries, finish, settle};
 use super::proposal::{self, Proposal, Rows};
-use super::quotas::{self, Ledger};
+use super::quotas::Ledger;
 use super::repetitions::Repetitions;
 use super::rules::{self, RuleContext};
 use super::{Draft, Job, Work, propose};
@@ -29,6 +29,8 @@ use crate::allocation::{Allocator, shortage};
 use crate::cluster::{Cluster, unreadable};
 use crate::object_users;
 use crate::pinset::{self, owners};
+use crate::space::charges::Books;
+use crate::space::{limits, unpinned};
 use crate::store::{self, Facts, ObjectUsers};
 
 /// Maximum total size of the pins in the answer to one job, so that the answer fits in a message.
@@ -110,7 +112,7 @@ impl Decider {
 
         let is_limited = |item: &Item| {
             let requester = open[item.job].job.work.requester(item.offset);
-            requester.is_some_and(|requester| quotas::limited(&facts.accounts, payer(&requester.user)).is_some())
+            requester.is_some_and(|requester| limits::limited(&facts.accounts, payer(&requester.user)).is_some())
         };
         let quota_turn = if items.iter().any(is_limited) { Some(self.cluster.quota_turn.lock().await) } else { None };
         // The reservations may have changed while the batch has waited for its turn.
@@ -162,15 +164,8 @@ impl Decider {
             object_users: &object_users,
             other_labels: &other_labels,
         };
-        let tallies = if quota_turn.is_some() { self.cluster.state.tallies() } else { Arc::default() };
-        let storing = facts.peers.storing().count() as u64;
-        let mut ledger = Ledger {
-            accounts: &facts.accounts,
-            before: &tallies,
-            reservations: &facts.reservations,
-            storing,
-            added: Default::default(),
-        };
+        let books = Books::of(&self.cluster, &facts);
+        let mut ledger = Ledger { books: &books, credits: &self.cluster.credits, added: Default::default() };
 
         let mut to_read = Vec::new();
         // The results of operations that need no log entry.
@@ -301,13 +296,14 @@ impl Decider {
         origin: AllocationOrigin,
         to_read: &mut Vec<Item>,
     ) -> Result<Vec<(Item, Proposal)>, (Error, Vec<Item>)> {
-        let wanted: Vec<monitor::Item> = proposals
-            .iter()
-            .filter_map(|(_, proposal)| match proposal {
-                Proposal::Put(draft) => draft.allocate.clone(),
-                Proposal::Unpin { .. } => None,
-            })
-            .collect();
+        let mut wanted: Vec<monitor::Item> = Vec::new();
+        for (item, proposal) in &proposals {
+            let Proposal::Put(draft) = proposal else { continue };
+            let Some(mut question) = draft.allocate.clone() else { continue };
+            let user = payer(owners::name_of(open[item.job].job.work.requester(item.offset)));
+            unpinned::prefer_keepers(&self.cluster, user, &mut question).await;
+            wanted.push(question);
+        }
         if wanted.is_empty() {
             return Ok(proposals);
         }
@@ -400,7 +396,7 @@ fn outgoing_versions(open: &[OpenJob], items: &[Item], facts: &Facts) -> Vec<Cid
         Work::Unpin(_) => None,
     });
     let outgoing = |request: &PinRequest| {
-        quotas::outgoing_versions(&facts.names, owners::name_of(request.requester.as_ref()), &request.cid.into())
+        limits::outgoing_versions(&facts.names, owners::name_of(request.requester.as_ref()), &request.cid.into())
     };
     requests.flat_map(outgoing).collect()
 }

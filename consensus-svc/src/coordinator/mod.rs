@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use draft::{Draft, is_everywhere};
+use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::{MAX_REQUEST_KEY_BYTES, PinRequest, check_requester};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
@@ -49,6 +50,8 @@ use self::decide::Decider;
 use self::job::Job;
 use crate::allocation::Allocator;
 use crate::cluster::{Cluster, Origin};
+use crate::pinset::owners;
+use crate::space::unpinned;
 
 /// Maximum number of pins in one `PinMany` request.
 pub const MAX_ITEMS: usize = 1000;
@@ -180,7 +183,7 @@ impl Coordinator {
                 upload::adapt_to_older_members(&self.cluster, request);
             }
         }
-        let mut answer = self.submit(Work::Pin(accepted), key, origin, size_bytes).await?;
+        let mut answer = self.submit_pins(accepted, key, origin, size_bytes).await?;
         for (offset, error) in refused {
             answer.results.insert(offset, Err(error));
         }
@@ -193,9 +196,19 @@ impl Coordinator {
             return Ok(());
         }
         self.check_writable()?;
-        let (mut job, answered) = self.new_job(Work::Pin(requests), Vec::new(), Origin::Forwarded, MIN_JOB_BYTES)?;
-        job.is_indivisible = true;
-        self.run(job, answered).await?.results.into_iter().try_for_each(|result| result.map(drop))
+        let attempt = async || {
+            let work = Work::Pin(requests.clone());
+            let (mut job, answered) = self.new_job(work, Vec::new(), Origin::Forwarded, MIN_JOB_BYTES)?;
+            job.is_indivisible = true;
+            self.run(job, answered).await?.results.into_iter().try_for_each(|result| result.map(drop))
+        };
+        let outcome = attempt().await;
+        let deadline = Instant::now() + unpinned::SEARCH_TIME;
+        let mut has_room = false;
+        for request in requests.iter().filter(|_| outcome.as_ref().is_err_and(|error| error.code == Code::OverQuota)) {
+            has_room |= self.find_room(request, deadline).await;
+        }
+        if has_room { attempt().await } else { outcome }
     }
 
     /// Unpins one CID. Returns the removed pin and the log index of its removal. If other users or pin objects still
@@ -223,6 +236,41 @@ impl Coordinator {
     ) -> Result<consensus::AllocateReply> {
         self.check_writable()?;
         upload::allocate(&self.cluster, &self.allocator, call, origin).await
+    }
+
+    /// A pin may consist of what its user has uploaded without a pin. That is worth a search only if the pin does not fit.
+    async fn submit_pins(
+        &self,
+        requests: Vec<PinRequest>,
+        key: Vec<u8>,
+        origin: Origin,
+        size_bytes: usize,
+    ) -> Result<Answer> {
+        if self.cluster.state.unpinned_sums().of_accounts.is_empty() {
+            return self.submit(Work::Pin(requests), key, origin, size_bytes).await;
+        }
+        let mut answer = self.submit(Work::Pin(requests.clone()), key.clone(), origin, size_bytes).await?;
+        let is_alone = requests.len() == 1;
+        let deadline = Instant::now() + unpinned::SEARCH_TIME;
+        for (request, result) in requests.into_iter().zip(&mut answer.results) {
+            if result.as_ref().is_err_and(|error| error.code == Code::OverQuota)
+                && self.find_room(&request, deadline).await
+            {
+                // The results of one key are stored together.
+                let key = if is_alone { key.clone() } else { Vec::new() };
+                let again = self.submit(Work::Pin(vec![request]), key, origin, size_bytes).await.and_then(single);
+                *result = again.map(|(pin, index)| {
+                    answer.index = answer.index.max(index);
+                    pin
+                });
+            }
+        }
+        Ok(answer)
+    }
+
+    async fn find_room(&self, request: &PinRequest, deadline: Instant) -> bool {
+        let user = payer(owners::name_of(request.requester.as_ref()));
+        unpinned::find_room(&self.cluster, user, Some(&request.cid), deadline).await
     }
 
     async fn submit(&self, work: Work, key: Vec<u8>, origin: Origin, size_bytes: usize) -> Result<Answer> {

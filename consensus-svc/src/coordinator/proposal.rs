@@ -17,11 +17,11 @@ use prost::Message as _;
 
 use super::Work;
 use super::draft::Draft;
-use super::quotas::Freed;
 use super::quotas::{self, Ledger};
 use super::rules::{self, RuleContext};
 use crate::changes;
 use crate::pinset::owners;
+use crate::space::limits::{self, Freed};
 use crate::store::{Facts, ObjectUsers};
 
 pub enum Proposal {
@@ -201,7 +201,7 @@ fn draft_pin(
     if is_charged {
         let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
         let owner = owners::name_of(requester);
-        let freed = freed_by(&draft, owner, rows, facts, ledger.storing);
+        let freed = freed_by(&draft, owner, rows, facts, ledger.books.storing);
         ledger.admit(payer(owner), &draft, object_users, freed, request.upload.as_ref())?;
         quotas::meter(&mut draft, Some(payer(owner)), &facts.accounts, &facts.names);
     }
@@ -212,7 +212,7 @@ fn draft_pin(
 fn ended_reservation(upload: &types::Upload, facts: &Facts) -> Result<u64> {
     let Some(reservation) = facts.reservations.get(&upload.reservation) else { return Ok(0) };
     if reservation.cancelled && reservation.attempts.iter().any(|attempt| attempt.id == upload.attempt) {
-        return Err(quotas::cancelled_upload());
+        return Err(limits::cancelled_upload());
     }
     Ok(if reservation.cancelled || upload.has_more_roots { 0 } else { reservation.id })
 }
@@ -244,7 +244,7 @@ fn freed_by(draft: &Draft, owner: &str, rows: Rows, facts: &Facts, storing: u64)
     if let Some(predecessor) = &draft.predecessor {
         return freed(predecessor, &|request| request.is_replaced_by(draft.pin.cid()));
     }
-    let versions = quotas::outgoing_versions(&facts.names, owner, draft.pin.cid());
+    let versions = limits::outgoing_versions(&facts.names, owner, draft.pin.cid());
     let pins = versions.iter().filter_map(|cid| rows.pins.get(cid));
     pins.map(|pin| freed(pin, &|request| request.owner.is(owner))).fold(Freed::default(), Freed::and)
 }

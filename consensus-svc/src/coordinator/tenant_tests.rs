@@ -159,6 +159,12 @@ impl World {
         (0..CIDS).filter_map(|number| self.pin(number)).collect()
     }
 
+    fn books(&self) -> crate::space::charges::Books {
+        let View { accounts, reservations, unpinned_sums: unpinned, .. } = self.view.clone();
+        let tallies = self.tallies().into();
+        crate::space::charges::Books { accounts, tallies, reservations, unpinned, storing: PEERS.into() }
+    }
+
     fn tallies(&self) -> Tallies {
         let mut tallies = Tallies::default();
         self.pins().iter().for_each(|pin| tallies.count(Sign::Add, pin, &[]));
@@ -252,14 +258,8 @@ impl World {
         let other_labels = &self.objects.values().filter_map(others).collect();
         let rows =
             Rows { other_labels, pins: &pins, objects: &objects, restored: &[], object_users: &ObjectUsers::default() };
-        let before = self.tallies();
-        let mut ledger = Ledger {
-            accounts: &facts.accounts,
-            before: &before,
-            reservations: &facts.reservations,
-            storing: PEERS.into(),
-            added: Tallies::default(),
-        };
+        let books = self.books();
+        let mut ledger = Ledger { books: &books, credits: &Default::default(), added: Tallies::default() };
         let context = RuleContext { defaults: Factors { min: 1, max: 2 }, now: self.now, peers: &facts.peers };
         let mut proposal = proposal::of(work, 0, rows, &facts, &mut ledger, context)?;
         if let Proposal::Put(draft) = &mut proposal

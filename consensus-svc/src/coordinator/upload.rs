@@ -2,7 +2,7 @@
 
 use pinfold_common::model::factors::Factors;
 use pinfold_common::model::pin::PinRequest;
-use pinfold_common::{Error, Result};
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::{AllocateCall, AllocateReply};
 use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{monitor, types};
@@ -45,7 +45,14 @@ async fn choose(cluster: &Cluster, allocator: &Allocator, request: AllocateCall)
             replication_factor_min: chosen.min,
             replication_factor_max: chosen.max,
         }),
-        Some(monitor::result::Result::TooFew(too_few)) => Err(shortage::error(&too_few, &cluster.state.facts().peers)),
+        Some(monitor::result::Result::TooFew(too_few)) => {
+            let mut error = shortage::error(&too_few, &cluster.state.facts().peers);
+            let has_kept = cluster.state.unpinned_sums().of_peers.values().any(|sum| sum.kept_bytes > 0);
+            if has_kept && error.code == Code::StorageFull {
+                error.message += " Uploads without a pin take up space; `ctl uploads ls` lists them, and `ctl ipfs gc` deletes them.";
+            }
+            Err(error)
+        }
         Some(monitor::result::Result::Peers(_)) | None => {
             Err(Error::unavailable("choose peers for an upload: no peer can receive blocks now"))
         }

@@ -11,9 +11,10 @@ use pinfold_proto::consensus::space_forward_server::SpaceForward;
 use pinfold_proto::consensus::{
     AllocateCall, AllocateReply, AllowanceReply, ChangeAccountsCall, ChangeAccountsReply, ChangeNameCall,
     ChangeNameReply, DrainPeerCall, DrainPeerReply, FetchedCall, PinManyCall, PinManyReply, PinReply, ReadIndexCall,
-    ReadIndexReply, RemovePeerCall, RemovePeerReply, StoreSecretCall, StoreSecretReply, UnpinCall, UploadedCall,
+    ReadIndexReply, RemovePeerCall, RemovePeerReply, StoreSecretCall, StoreSecretReply, UnpinCall,
 };
 use pinfold_proto::consensus::{CancelCall, ReserveBlocksCall, ReserveCall, ReserveReply, UseLinkCall, UseLinkReply};
+use pinfold_proto::consensus::{DecideCall, DecideReply};
 use pinfold_proto::types::ReservationsReply;
 use pinfold_proto::types::{
     ContentBackups, MaintainCall, MaintainReply, MoveCall, Pin, RecordBackupCall, RepinChangeCall, RepinStatusCall,
@@ -25,7 +26,7 @@ use super::{Services, pin_many_reply};
 use crate::cluster::{Origin, whole};
 use crate::repin::control;
 use crate::space::usage;
-use crate::space::{fetches, ledger, links};
+use crate::space::{fetches, ledger, links, unpinned};
 use crate::{accounts, content_backups, membership};
 
 #[tonic::async_trait]
@@ -59,6 +60,10 @@ impl Forward for Services {
     async fn drain_peer(&self, request: Request<DrainPeerCall>) -> Result<Response<DrainPeerReply>, Status> {
         let departure = membership::drain(&self.membership, whole(request)?, Origin::Forwarded).await?;
         Ok(Response::new(DrainPeerReply { departure: Some(departure), index: self.cluster.state.applied_index() }))
+    }
+
+    async fn decide(&self, request: Request<DecideCall>) -> Result<Response<DecideReply>, Status> {
+        Ok(Response::new(unpinned::decide(&self.cluster, &self.allocator, whole(request)?, Origin::Forwarded).await?))
     }
 
     async fn change_accounts(
@@ -116,13 +121,11 @@ impl SecretForward for Services {
 #[tonic::async_trait]
 impl SpaceForward for Services {
     async fn usage(&self, request: Request<UsageCall>) -> Result<Response<UsageReply>, Status> {
-        Ok(Response::new(
-            usage::report(&self.cluster, &self.repin, &self.meter, whole(request)?, Origin::Forwarded).await,
-        ))
+        Ok(Response::new(usage::report(&self.cluster, &self.repin, whole(request)?, Origin::Forwarded).await))
     }
 
     async fn reserve(&self, request: Request<ReserveCall>) -> Result<Response<ReserveReply>, Status> {
-        Ok(Response::new(ledger::reserve(&self.cluster, &self.meter, whole(request)?, Origin::Forwarded).await?))
+        Ok(Response::new(ledger::reserve(&self.cluster, whole(request)?, Origin::Forwarded).await?))
     }
 
     async fn reserve_blocks(&self, request: Request<ReserveBlocksCall>) -> Result<Response<ReserveReply>, Status> {
@@ -137,12 +140,8 @@ impl SpaceForward for Services {
         Ok(Response::new(ledger::cancel(&self.cluster, whole(request)?, Origin::Forwarded).await?))
     }
 
-    async fn uploaded(&self, request: Request<UploadedCall>) -> Result<Response<AllowanceReply>, Status> {
-        Ok(Response::new(self.meter.uploaded(&self.cluster, whole(request)?, Origin::Forwarded).await?))
-    }
-
     async fn fetched(&self, request: Request<FetchedCall>) -> Result<Response<AllowanceReply>, Status> {
-        Ok(Response::new(fetches::fetched(&self.cluster, &self.meter, whole(request)?, Origin::Forwarded).await?))
+        Ok(Response::new(fetches::fetched(&self.cluster, whole(request)?, Origin::Forwarded).await?))
     }
 
     async fn record_backup(&self, request: Request<RecordBackupCall>) -> Result<Response<ContentBackups>, Status> {

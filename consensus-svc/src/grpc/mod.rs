@@ -55,7 +55,6 @@ use crate::membership::{Membership, SecretRotation};
 use crate::names::Registry;
 use crate::raft;
 use crate::repin::Repin;
-use crate::space::meter::Meter;
 
 /// Sets the message size limits that all services share.
 macro_rules! with_size_limits {
@@ -71,7 +70,7 @@ pub struct Services {
     pub coordinator: Coordinator,
     pub membership: Arc<Membership>,
     pub repin: Arc<Repin>,
-    pub meter: Arc<Meter>,
+    pub allocator: Arc<crate::allocation::Allocator>,
     pub names: Arc<Registry>,
     pub secret: Arc<SecretRotation>,
     pub log_levels: LogLevels,

@@ -2,8 +2,8 @@
 
 use pinfold_proto::types::{Accounts, Name, Role};
 
-use crate::coordinator::quotas::account;
 use crate::pinset::names::Names;
+use crate::space::limits::account;
 
 /// All followed names of a user together get one look-up in this time. Administrators have no limit.
 const SECONDS_PER_LOOK_UP: u32 = 10;

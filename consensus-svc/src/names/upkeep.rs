@@ -18,8 +18,8 @@ use tokio::time::timeout;
 
 use super::{Registry, decide, records};
 use crate::cluster::{Origin, unreadable};
-use crate::coordinator::quotas::limited;
 use crate::copies::{self, Awaited};
+use crate::space::limits::limited;
 
 /// Time for which a released version stays pinned, for running downloads and for peers that lag.
 const RELEASE_DELAY_SECONDS: u64 = 30;

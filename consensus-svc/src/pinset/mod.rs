@@ -19,6 +19,7 @@ pub mod reservations;
 pub mod tally;
 #[cfg(test)]
 mod tests;
+pub mod unpinned;
 pub mod versions;
 pub mod votes;
 
@@ -87,6 +88,7 @@ pub struct Dirty {
     pub names: BTreeSet<String>,
     /// IDs of changed reservations. If `View::reservations` does not contain one, its stored row must be deleted.
     pub reservations: BTreeSet<u64>,
+    pub unpinned: unpinned::Changes,
     /// In log order.
     pub links: Vec<LinkChange>,
     /// Ranges of timestamps. For each range, all stored request keys outside of it must be deleted before `keys` is
@@ -125,6 +127,10 @@ pub struct View {
     pub names: Arc<names::Names>,
     /// All reservations. Always loaded.
     pub reservations: Arc<reservations::Reservations>,
+    /// Loaded records of uploads without a pin, by ID. `None`: there is no such record.
+    pub unpinned: HashMap<u64, Option<types::Reservation>>,
+    /// The sums of all these records. Always loaded.
+    pub unpinned_sums: Arc<unpinned::Sums>,
     /// Loaded outcomes by request key. `None`: the key is unknown.
     pub keys: HashMap<Vec<u8>, Option<storage::StoredOutcome>>,
     /// The ID of the cluster. Empty until the command `Found` is applied.
@@ -151,6 +157,7 @@ impl View {
         debug_assert!(self.dirty.pins.is_empty() && self.dirty.keys.is_empty());
         self.pins.clear();
         self.keys.clear();
+        self.unpinned.clear();
     }
 
     fn put(&mut self, index: u64, mut pin: types::Pin, cause: &[u8]) {
@@ -196,6 +203,7 @@ pub fn cids_of(command: &storage::Command) -> Vec<&CidBytes> {
             | Kind::SetAccounts(_)
             | Kind::SetName(_)
             | Kind::SetReservations(_)
+            | Kind::ChangeUploads(_)
             | Kind::UseLink(_)
             | Kind::ForgetLinks(_)
             | Kind::Found(_)
@@ -236,6 +244,7 @@ pub fn keys_of(command: &storage::Command) -> BTreeSet<&[u8]> {
             | Kind::SetAccounts(_)
             | Kind::SetName(_)
             | Kind::SetReservations(_)
+            | Kind::ChangeUploads(_)
             | Kind::UseLink(_)
             | Kind::ForgetLinks(_)
             | Kind::Found(_)
@@ -254,6 +263,7 @@ pub fn apply(view: &mut View, index: u64, command: &storage::Command) -> Result<
     let kind = command.command.as_ref().ok_or(Halt::UnknownCommand { index })?;
     if cids_of(command).into_iter().any(|cid| !view.pins.contains_key(cid))
         || keys_of(command).into_iter().any(|key| !view.keys.contains_key(key))
+        || unpinned::ids_of(command).any(|id| !view.unpinned.contains_key(&id))
     {
         return Err(Halt::NotLoaded { index });
     }
@@ -279,6 +289,7 @@ pub fn apply(view: &mut View, index: u64, command: &storage::Command) -> Result<
         Kind::SetAccounts(change) => Ok(set_accounts(view, &entry, change)),
         Kind::SetName(change) => Ok(set_name(view, &entry, change)),
         Kind::SetReservations(changes) => Ok(reservations::set(view, index, changes)),
+        Kind::ChangeUploads(changes) => Ok(unpinned::change(view, index, changes)),
         Kind::UseLink(used) => Ok(change_links(view, LinkChange::Use(used.clone()))),
         Kind::ForgetLinks(old) => Ok(change_links(view, LinkChange::ForgetBefore(old.expired_before_seconds))),
         Kind::RequireVersion(require) => versions::require(view, index, require),
@@ -375,6 +386,7 @@ fn put(view: &mut View, entry: &Entry, put: &storage::Put) -> Result<ItemOutcome
     }
     view.put(entry.index, pin.clone(), &put.cause);
     reservations::delete(view, put.ends_reservation);
+    unpinned::await_new_requests(view, entry.index, existing.as_deref(), pin);
     if let Some((ending, before)) = put.ending.as_deref().zip(existing) {
         view.dirty.removals.extend(removals::between(&before, Some(pin), ending, entry.moment()));
         if ending.object != 0 {
@@ -490,7 +502,7 @@ fn mark_stored(view: &mut View, entry: &Entry, change: &storage::Stored) -> Resu
         }
     }
     let pin = Arc::new(pin);
-    if pin.measured != existing.measured || pin.root_bytes != existing.root_bytes {
+    if pin.stored != existing.stored || pin.measured != existing.measured || pin.root_bytes != existing.root_bytes {
         view.dirty.changes.push(Change::Put { index: entry.index, pin: pin.clone(), cause: Vec::new() });
     }
     view.pins.insert(change.cid().clone(), Some(pin));
@@ -529,6 +541,9 @@ fn set_accounts(view: &mut View, entry: &Entry, change: &storage::SetAccounts) -
     let index = entry.index;
     if view.accounts.revision != change.expected_revision {
         return Outcome::Refused(Refusal::AccountsChanged);
+    }
+    if !change.orphaning.is_empty() {
+        unpinned::remove_user(view, &change.orphaning);
     }
     let accounts = change.accounts.clone().unwrap_or_default();
     view.accounts = Arc::new(types::Accounts { revision: index, ..accounts });

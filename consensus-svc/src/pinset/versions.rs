@@ -31,12 +31,12 @@ const MAX_NAMES: usize = 3;
 
 /// Minor version of the previous release. Older peers cannot join.
 pub const PREVIOUS_RELEASE: u32 = 6;
-/// Minor version of `SetReservations`, `Put.ends_reservation` and `NameVersion.is_empty`.
-pub const RESERVATIONS: u32 = pinfold_common::model::reservation::FIRST_VERSION;
 /// Minor version of `Upload.link` and `Put.uses_link`.
 pub const LINK_RESULTS: u32 = 7;
 /// Minor version of `Pin.root_holders`.
 pub const ROOT_HOLDERS: u32 = 7;
+/// Minor version of `ChangeUploads`.
+pub const UNPINNED_UPLOADS: u32 = pinfold_common::model::reservation::RECORDS_VERSION;
 
 fn has_root_holders(put: &storage::Put) -> bool {
     put.pin.as_ref().is_some_and(|pin| !pin.root_holders.is_empty())
@@ -49,6 +49,7 @@ pub fn needed_by(command: &Kind) -> u32 {
             LINK_RESULTS
         }
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_root_holders) => ROOT_HOLDERS,
+        Kind::ChangeUploads(_) => UNPINNED_UPLOADS,
         Kind::RequireVersion(require) => require.minor,
         Kind::PutMany(_)
         | Kind::PutObjects(_)

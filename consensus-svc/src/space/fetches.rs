@@ -1,22 +1,26 @@
 //! Stops fetches that exceed a quota, on the leader. What a peer has fetched is recorded in the pin.
 
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::known_size;
 use pinfold_common::model::requests::Requests;
-use pinfold_common::model::reservation::is_for_blocks;
 use pinfold_common::size::size_text;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::{AllowanceReply, FetchedCall};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{MarkStored, Stored};
+use tokio::time::Instant;
 
-use super::charges::freed;
-use super::meter::{Meter, STEP_BYTES, UNLIMITED, allowance};
+use super::charges::{Books, freed};
+use super::unpinned;
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
-use crate::coordinator::quotas::{account, limited, outgoing_versions, over_quota_with};
 use crate::pinset::names::size_limit;
-use crate::pinset::reservations;
-use crate::pinset::tally::{Subject, charged_bytes, charges, counted_copies};
+use crate::pinset::tally::{charges, counted_copies};
+use crate::space::limits::{account, outgoing_versions};
+
+/// A fetch reports at least this often.
+const STEP_BYTES: u64 = 8 << 20;
+const UNLIMITED: AllowanceReply = AllowanceReply { report_at_bytes: u64::MAX };
 
 /// Restricts an allowance to the size limit of a followed name. Fails if `bytes` exceeds the limit already.
 fn within_limit(allowed: AllowanceReply, bytes: u64, limit: u64) -> Result<AllowanceReply> {
@@ -27,12 +31,29 @@ fn within_limit(allowed: AllowanceReply, bytes: u64, limit: u64) -> Result<Allow
 }
 
 /// The fetch may go on while at least one user of the pin can afford it.
-pub async fn fetched(cluster: &Cluster, meter: &Meter, report: FetchedCall, origin: Origin) -> Result<AllowanceReply> {
-    let as_leader = |term| fetched_as_leader(cluster, meter, term, report.clone());
+pub async fn fetched(cluster: &Cluster, report: FetchedCall, origin: Origin) -> Result<AllowanceReply> {
+    let as_leader = async |term| {
+        let mut short_users = Vec::new();
+        let verdict = judge(cluster, term, report.clone(), Some(&mut short_users)).await;
+        if short_users.is_empty() {
+            return verdict;
+        }
+        let deadline = Instant::now() + unpinned::SEARCH_TIME;
+        for user in short_users {
+            unpinned::find_room(cluster, &user, Some(&cid_from_bytes(&report.cid)?), deadline).await;
+        }
+        judge(cluster, term, report.clone(), None).await
+    };
     cluster.at_leader(origin, &report, Retry::Never, as_leader).await
 }
 
-async fn fetched_as_leader(cluster: &Cluster, meter: &Meter, term: u64, report: FetchedCall) -> Result<AllowanceReply> {
+/// With `short_users`, a refusal is not final if it concerns users who have uploads without a pin. It then adds these.
+async fn judge(
+    cluster: &Cluster,
+    term: u64,
+    report: FetchedCall,
+    short_users: Option<&mut Vec<String>>,
+) -> Result<AllowanceReply> {
     let _turn = cluster.quota_turn.lock().await;
     let state = &cluster.state;
     let pin = state.get(&report.cid).await.map_err(unreadable)?;
@@ -41,13 +62,13 @@ async fn fetched_as_leader(cluster: &Cluster, meter: &Meter, term: u64, report: 
     };
     let object_users = state.object_users(vec![&pin]).await.map_err(unreadable)?;
     let facts = state.facts();
-    let tallies = state.tallies();
-    let storing = facts.peers.storing().count() as u64;
+    let books = Books::of(cluster, &facts);
     let bytes = report.bytes.max(pin.size_bytes);
     let growth = report.bytes.saturating_sub(pin.size_bytes);
 
     let size_limit = if pin.objects == 0 { size_limit(&facts.names, &pin.owners) } else { None };
     let mut verdict = None;
+    let mut with_unpinned = Vec::new();
     // The largest size that one of the users can afford.
     let mut affordable = 0;
     for (name, charge) in charges(&pin, &Requests::without_labels(&pin), object_users.of(&pin)) {
@@ -59,31 +80,34 @@ async fn fetched_as_leader(cluster: &Cluster, meter: &Meter, term: u64, report: 
             verdict.get_or_insert(Err(Error::new(Code::OverQuota, why)));
             continue;
         }
-        let copies = counted_copies(charge.copies, storing);
-        meter.take_kept(&name, growth.saturating_mul(copies));
-        let quota = limited(&facts.accounts, &name).and_then(|user| user.quota_bytes).unwrap_or(u64::MAX);
-        let charged = charged_bytes(tallies.of(&Subject::User(name.clone())), storing);
+        let copies = counted_copies(charge.copies, books.storing);
         let own_names = || pin.owners.iter().filter(|owner| payer(owner) == name);
         let waiting = cluster.successions.predecessors(pin.cid());
         let predecessors = freed(cluster, waiting, &name, |request| request.is_replaced_by(pin.cid())).await?;
         let outgoing = own_names().flat_map(|owner| outgoing_versions(&facts.names, owner, pin.cid())).collect();
         let versions =
             freed(cluster, outgoing, &name, |request| pin.owners.iter().any(|owner| request.owner.is(owner))).await?;
-        let staying = charged.saturating_sub(predecessors.max(versions));
-        // Blocks without a pin give way, because they are usually what is fetched.
-        let uploads: Vec<_> =
-            reservations::of_user(&facts.reservations, &name).filter(|other| !is_for_blocks(other)).collect();
-        let reserved = reservations::sum(uploads.iter().copied());
-        let used = staying.saturating_sub(pin.size_bytes.saturating_mul(copies)).saturating_add(reserved);
         let needed = bytes.saturating_mul(copies);
-        affordable = (quota.saturating_sub(used) / copies).max(affordable);
-        match quota.checked_sub(used.saturating_add(needed)) {
-            Some(left) => verdict = Some(Ok(allowance(bytes, left, copies))),
-            None if verdict.is_none() => verdict = Some(Err(over_quota_with(&name, quota, used, needed, uploads))),
-            None => {}
+        let mut others = books.charge(&name);
+        others.without_pins(predecessors.max(versions).saturating_add(pin.size_bytes.saturating_mul(copies)));
+        others.give_way(books.credit(&cluster.credits, &name, pin.cid()), needed);
+        affordable = (others.room_beside(0).unwrap_or(0) / copies).max(affordable);
+        match others.room_beside(needed) {
+            Ok(left) => {
+                let report_at_bytes = bytes.saturating_add(STEP_BYTES.min(left / copies));
+                verdict = Some(Ok(AllowanceReply { report_at_bytes }));
+            }
+            Err(refusal) => {
+                verdict.get_or_insert(Err(refusal));
+                with_unpinned.extend((others.unpinned_bytes > 0).then(|| name.clone()));
+            }
         }
     }
     let mut verdict = verdict.unwrap_or(Ok(UNLIMITED));
+    if let Some(short_users) = short_users.filter(|_| verdict.is_err() && !with_unpinned.is_empty()) {
+        *short_users = with_unpinned;
+        return verdict;
+    }
     if let Some(limit) = size_limit {
         verdict = verdict.and_then(|allowed| within_limit(allowed, bytes, limit));
     }

@@ -3,52 +3,43 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pinfold_common::model::reservation::{State, WITHOUT_A_PIN, id_of_key, is_for_blocks};
+use pinfold_common::idle::doze;
+use pinfold_common::model::reservation::{State, WITHOUT_A_PIN, id_of_key, is_finished};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::reserve_call::Step;
 use pinfold_proto::consensus::{CancelCall, ReserveBlocksCall, ReserveCall, ReserveReply};
-use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{SetReservation, SetReservations};
 use pinfold_proto::types::{Reservation, ReservationsReply};
 
-use super::charges;
-use super::meter::Meter;
+use super::charges::{self, Books};
 use super::reserving::{self, Context, Decision};
+use super::unpinned;
 use crate::cluster::{Cluster, Origin, Retry};
-use crate::coordinator::quotas::account;
 use crate::pinset::{Outcome, reservations, versions};
-use crate::store::Facts;
 
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(15);
+const REPLACING_INTERVAL: Duration = Duration::from_secs(1);
 /// A new leader waits this long before it ends reservations, because their uploads could not renew them without it.
 const EXPIRY_DELAY: Duration = Duration::from_secs(60);
 /// Maximum number of reservations in one log entry.
 const CHANGES_AT_ONCE: usize = 500;
 
-fn check_members(facts: &Facts) -> Result<()> {
-    versions::check_members(&facts.settings, &facts.peers, versions::RESERVATIONS)
-}
-
-pub async fn reserve(cluster: &Cluster, meter: &Meter, call: ReserveCall, origin: Origin) -> Result<ReserveReply> {
-    if check_members(&cluster.state.facts()).is_err() {
-        return meter.reserve(cluster, &call, origin).await;
-    }
+pub async fn reserve(cluster: &Cluster, call: ReserveCall, origin: Origin) -> Result<ReserveReply> {
     let upload = call.upload.clone().unwrap_or_default();
-    meter.forget(&upload);
     // A repetition of the last report would add its bytes twice.
     let retry = if call.step() == Step::Pause && !call.is_known { Retry::Never } else { Retry::Always };
-    let as_leader = |term| {
+    let attempt = |term| {
         change(cluster, term, upload.id, &upload.owner, &upload.name, |context| reserving::upload(&call, context))
     };
+    let as_leader = |term| unpinned::with_room(cluster, &upload.owner, move || attempt(term));
     cluster.at_leader(origin, &call, retry, as_leader).await
 }
 
 pub async fn reserve_blocks(cluster: &Cluster, call: ReserveBlocksCall, origin: Origin) -> Result<ReserveReply> {
     let facts = cluster.state.facts();
-    check_members(&facts)?;
     let hash = ring::digest::digest(&ring::digest::SHA256, &[&call.peer_id, call.user.as_bytes()].concat());
     let id = id_of_key(hash.as_ref()).unwrap_or_default();
     let description = format!("{WITHOUT_A_PIN} on {}", facts.peers.name(call.peer_id()));
@@ -69,14 +60,13 @@ async fn change(
 ) -> Result<ReserveReply> {
     let _turn = cluster.quota_turn.lock().await;
     let facts = cluster.state.facts();
-    let quota_bytes = account(&facts.accounts, user).and_then(|account| account.quota_bytes);
-    let context = Context {
-        reservations: &facts.reservations,
-        quota_bytes,
-        pinned_bytes: if quota_bytes.is_some() { charges::beside_version(cluster, user, name).await? } else { 0 },
-        storing: facts.peers.storing().count() as u64,
-        now_seconds: Timestamp::now().seconds,
-    };
+    let books = Books::of(cluster, &facts);
+    let mut charge = books.charge(user);
+    if charge.quota_bytes.is_some() {
+        charge.without_pins(charges::outgoing(cluster, user, name).await?);
+    }
+    let now_seconds = Timestamp::now().seconds;
+    let context = Context { reservations: &facts.reservations, charge, storing: books.storing, now_seconds };
     let before = facts.reservations.get(&id).map(Arc::as_ref);
     match decide(&context) {
         Ok(Decision { after, reply }) if after.as_ref() != before => {
@@ -111,13 +101,10 @@ pub async fn list(cluster: &Cluster) -> Result<ReservationsReply> {
     let index = cluster.read_index(Origin::Own).await?;
     cluster.wait_applied(index).await?;
     let reservations = cluster.state.facts().reservations.values().map(|one| one.as_ref().clone()).collect();
-    Ok(ReservationsReply { reservations })
+    Ok(ReservationsReply { reservations, next: None })
 }
 
 pub async fn cancel(cluster: &Cluster, call: CancelCall, origin: Origin) -> Result<ReservationsReply> {
-    if check_members(&cluster.state.facts()).is_err() {
-        return Ok(ReservationsReply::default());
-    }
     cluster.at_leader(origin, &call, Retry::Never, |term| cancel_as_leader(cluster, term, &call)).await
 }
 
@@ -132,9 +119,13 @@ async fn cancel_as_leader(cluster: &Cluster, term: u64, call: &CancelCall) -> Re
     };
     let all = cluster.state.facts().reservations.clone();
     let meant: Vec<Reservation> = all.values().map(Arc::as_ref).filter(is_meant).cloned().collect();
+    if let Some(id) = call.id.filter(|_| meant.is_empty() && !call.only_interrupted) {
+        let cancelled = unpinned::cancel(cluster, term, id, call.owner.as_deref()).await?;
+        return Ok(ReservationsReply { reservations: cancelled.into_iter().collect(), next: None });
+    }
     let changes = meant.iter().map(|one| replacing(one.id, Some(one), Some(reservations::cancelled(one, now))));
     commit(cluster, term, changes.collect()).await?;
-    Ok(ReservationsReply { reservations: meant })
+    Ok(ReservationsReply { reservations: meant, next: None })
 }
 
 /// Deletes expired reservations and upload links while this peer leads, until `shutdown`.
@@ -153,26 +144,30 @@ pub async fn expire(cluster: Arc<Cluster>, shutdown: Shutdown) {
             }
         }
     };
-    shutdown.race(work).await;
+    let replaced = async {
+        loop {
+            doze(REPLACING_INTERVAL).await;
+            if let Some(term) = cluster.leading_term()
+                && let Err(error) = delete_for_blocks(&cluster, term).await
+            {
+                tracing::debug!(%error, "cannot end the reservations of 0.5.0; retrying");
+            }
+        }
+    };
+    shutdown.race(async { tokio::join!(work, replaced) }).await;
 }
 
-/// Blocks without a pin leave the cluster with their peer. A new peer that gets its disk reserves them again.
-async fn delete_of_removed_peers(cluster: &Cluster, term: u64) -> Result<()> {
+/// Deletes the reservations that 0.5.0 has made for blocks without a pin, once the peers replace them with records.
+async fn delete_for_blocks(cluster: &Cluster, term: u64) -> Result<()> {
     let facts = cluster.state.facts();
-    let left = facts
-        .reservations
-        .values()
-        .filter(|one| is_for_blocks(one) && facts.peers.member(PeerBytes::of(&one.peer_id)).is_none());
+    let has_records = versions::all_have(&facts.peers, versions::UNPINNED_UPLOADS);
+    let left = facts.reservations.values().filter(|one| has_records && is_finished(one));
     let changes: Vec<_> = left.map(|one| replacing(one.id, Some(one), None)).collect();
-    if changes.is_empty() {
-        return Ok(());
-    }
     commit(cluster, term, changes).await
 }
 
 async fn delete_expired(cluster: &Cluster, term: u64) -> Result<()> {
     super::links::forget_expired(cluster, term).await?;
-    delete_of_removed_peers(cluster, term).await?;
     let all = cluster.state.facts().reservations.clone();
     let now = Timestamp::now().seconds;
     if all.values().all(|reservation| reservation.expire_at_seconds > now) {

@@ -5,9 +5,10 @@ pub mod charges;
 pub mod fetches;
 mod growth;
 pub mod ledger;
+pub mod limits;
 pub mod links;
-pub mod meter;
 pub mod reserving;
+pub mod unpinned;
 pub mod usage;
 
 use std::sync::Arc;

@@ -4,21 +4,22 @@
 //! the room that is left, so that it leaves some to the other requests of its user.
 
 use pinfold_common::model::reservation::{
-    MAX_DESCRIPTION_BYTES, RENEWAL_SECONDS, SILENCE_SECONDS, charged_bytes, is_for_blocks,
+    MAX_DESCRIPTION_BYTES, RENEWAL_SECONDS, SILENCE_SECONDS, charged_bytes, is_finished,
 };
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::reserve_call::Step;
 use pinfold_proto::consensus::{ReserveBlocksCall, ReserveCall, ReserveReply};
 use pinfold_proto::types::{Reservation, ReservedAttempt};
 
-use crate::coordinator::quotas::{cancelled_upload, over_quota_with};
-use crate::pinset::reservations::{Reservations, of_user, sum};
+use super::charges::Charge;
+use crate::pinset::reservations::Reservations;
 use crate::pinset::tally::counted_copies;
 use crate::share;
+use crate::space::limits::cancelled_upload;
 
 /// How long an upload can be continued.
 const INTERRUPTED_SECONDS: i64 = 24 * 3600;
-/// A reservation for blocks outlasts their leases, and is renewed when half of this time has passed.
+/// A reservation for blocks outlasts their hour, and is renewed when half of this time has passed.
 const BLOCKS_SECONDS: i64 = 2 * 3600;
 /// The list of all reservations must fit into a message.
 const MAX_RESERVATIONS: usize = 5000;
@@ -33,10 +34,8 @@ const ENDED: ReserveReply = ReserveReply { allowed_bytes: 0, has_ended: true };
 /// What a decision about a reservation of one user depends on.
 pub struct Context<'a> {
     pub reservations: &'a Reservations,
-    /// `None` without a limit.
-    pub quota_bytes: Option<u64>,
-    /// The charge for the user's pins, without the versions that the upload will release.
-    pub pinned_bytes: u64,
+    /// Without the versions that the upload will release.
+    pub charge: Charge<'a>,
     /// Number of peers that store content.
     pub storing: u64,
     pub now_seconds: i64,
@@ -52,11 +51,10 @@ pub struct Decision {
 impl Context<'_> {
     /// Returns the room that is left beside `needed` bytes, or fails if these do not fit. `counts` selects the
     /// reservations that take up room.
-    fn room(&self, user: &str, needed: u64, counts: impl Fn(&Reservation) -> bool) -> Result<u64> {
-        let Some(quota) = self.quota_bytes else { return Ok(u64::MAX) };
-        let others: Vec<&Reservation> = of_user(self.reservations, user).filter(|other| counts(other)).collect();
-        let used = self.pinned_bytes.saturating_add(sum(others.iter().copied()));
-        quota.checked_sub(used.saturating_add(needed)).ok_or_else(|| over_quota_with(user, quota, used, needed, others))
+    fn room(&self, needed: u64, counts: impl Fn(&Reservation) -> bool) -> Result<u64> {
+        let mut charge = self.charge.clone();
+        charge.uploads.retain(|other| counts(other));
+        charge.room_beside(needed)
     }
 
     fn check_number(&self, user: &str) -> Result<()> {
@@ -66,14 +64,14 @@ impl Context<'_> {
         }
         let why = format!("quota exceeded: {user} has too many unfinished uploads; see `ctl uploads ls`");
         // Without a quota, the upload goes on without a reservation.
-        Err(Error::new(if self.quota_bytes.is_some() { Code::OverQuota } else { Code::Exhausted }, why))
+        Err(Error::new(if self.charge.quota_bytes.is_some() { Code::OverQuota } else { Code::Exhausted }, why))
     }
 }
 
 pub fn upload(call: &ReserveCall, context: &Context) -> Result<Decision> {
     let asked = call.upload.as_ref().filter(|asked| asked.id != 0).ok_or_else(|| Error::invalid("upload: missing"))?;
     let stored = context.reservations.get(&asked.id).map(|stored| stored.as_ref().clone());
-    if stored.as_ref().is_some_and(|stored| is_for_blocks(stored) || stored.key != asked.key) {
+    if stored.as_ref().is_some_and(|stored| is_finished(stored) || stored.key != asked.key) {
         return Err(Error::rejected("another upload has the same ID"));
     }
 
@@ -81,7 +79,7 @@ pub fn upload(call: &ReserveCall, context: &Context) -> Result<Decision> {
     let has_attempt = stored.as_ref().is_some_and(|stored| stored.attempts.iter().any(is_own));
     let is_cancelled = stored.as_ref().is_some_and(|stored| stored.cancelled);
     match call.step() {
-        Step::End | Step::EndUnpinned => return Ok(Decision { after: stored.filter(|_| is_cancelled), reply: ENDED }),
+        Step::End => return Ok(Decision { after: stored.filter(|_| is_cancelled), reply: ENDED }),
         Step::Grow | Step::Renew | Step::Pause if is_cancelled && has_attempt => return Err(cancelled_upload()),
         Step::Grow | Step::Pause if has_attempt || !call.is_known => {}
         Step::Renew if has_attempt => {}
@@ -166,36 +164,29 @@ fn change_attempt(reservation: &mut Reservation, call: &ReserveCall, context: &C
 /// Returns the room that is left beside a further attempt. If it needs that, the others lose what they are not known to
 /// have used: they have usually ended with their connection, and otherwise they ask again.
 fn room_for_attempt(reservation: &mut Reservation, needed: u64, context: &Context) -> Result<u64> {
-    let room = |own: &Reservation| {
-        context.room(&own.owner, charged_bytes(own).saturating_add(needed), |other| other.id != own.id)
-    };
+    let room = |own: &Reservation| context.room(charged_bytes(own).saturating_add(needed), |other| other.id != own.id);
     room(reservation).or_else(|_| {
         reservation.attempts.iter_mut().for_each(|attempt| attempt.reserved_bytes = attempt.sent_bytes);
         room(reservation)
     })
 }
 
-/// `id` stands for the user and the peer, and `description` names the peer. Blocks without a pin give way to pins, so
-/// the reply may allow less than the peer has.
+/// While a member has 0.5.0, one reservation covers all blocks without a pin that a user has on a peer. `id` stands for
+/// these two. The reply never allows less than the peer has, because 0.5.0 would delete the rest.
 pub fn blocks(id: u64, description: String, call: &ReserveBlocksCall, context: &Context) -> Result<Decision> {
     let stored = context.reservations.get(&id).map(|stored| stored.as_ref().clone());
     if stored.as_ref().is_some_and(|stored| stored.cancelled) {
         return Ok(Decision { after: None, reply: ENDED });
     }
-    let Some(quota) = context.quota_bytes.filter(|_| call.bytes > 0) else {
+    if context.charge.quota_bytes.is_none() || call.bytes == 0 {
         return Ok(Decision { after: None, reply: ReserveReply { allowed_bytes: call.bytes, has_ended: false } });
-    };
+    }
 
     let allowed_bytes = if call.grows {
-        let room = context.room(&call.user, call.bytes, |other| other.id != id && other.id != call.upload)?;
+        let room = context.room(call.bytes, |other| other.id != id && other.id != call.upload)?;
         call.bytes + (call.bytes / BLOCKS_STEP_DIVISOR).max(MIN_STEP_BYTES).min(room / 4)
     } else {
-        // Uploads were admitted beside these blocks, or have brought them.
-        let others = of_user(context.reservations, &call.user).filter(|other| is_for_blocks(other) && other.id != id);
-        let beside_pins = quota.saturating_sub(context.pinned_bytes);
-        // If nothing is allowed, the peer deletes all that it keeps for the user. Only pins may cause that.
-        let least = beside_pins.min(1);
-        call.bytes.min(beside_pins.saturating_sub(sum(others)).max(least))
+        call.bytes
     };
 
     let now = context.now_seconds;

@@ -5,16 +5,15 @@ use std::collections::BTreeSet;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::{PeerUsage, UsageCall, UsageReply, UserUsage};
 
+use super::charges::Books;
 use super::growth::History;
-use super::meter::Meter;
 use crate::cluster::{Cluster, Leader, Origin};
-use crate::coordinator::quotas::limited;
-use crate::pinset::reservations;
 use crate::pinset::tally::{Subject, charged_bytes};
 use crate::repin::Repin;
+use crate::space::limits::limited;
 
 /// The leader has the newest numbers, but this also works without one.
-pub async fn report(cluster: &Cluster, repin: &Repin, meter: &Meter, request: UsageCall, origin: Origin) -> UsageReply {
+pub async fn report(cluster: &Cluster, repin: &Repin, request: UsageCall, origin: Origin) -> UsageReply {
     let leader = cluster.leadership.borrow().leader.clone();
     if origin == Origin::Own
         && let Leader::Other(leader) = leader
@@ -22,16 +21,17 @@ pub async fn report(cluster: &Cluster, repin: &Repin, meter: &Meter, request: Us
     {
         return reply;
     }
-    local_report(cluster, repin, meter).await
+    local_report(cluster, repin).await
 }
 
 /// Leaves out the largest pins, which the gateway's index knows.
-async fn local_report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageReply {
+async fn local_report(cluster: &Cluster, repin: &Repin) -> UsageReply {
     let sites = repin.read_sites().await.unwrap_or_default();
     let facts = cluster.state.facts();
-    let tallies = cluster.state.tallies();
+    let books = Books::of(cluster, &facts);
+    let tallies = &books.tallies;
     let all = tallies.of(&Subject::All);
-    let storing = facts.peers.storing().count() as u64;
+    let storing = books.storing;
 
     let with_pins = tallies.0.iter().filter_map(|(subject, tally)| match subject {
         Subject::User(name) if tally.pins > 0 => Some(name),
@@ -41,15 +41,14 @@ async fn local_report(cluster: &Cluster, repin: &Repin, meter: &Meter) -> UsageR
     let user = |name: &String| {
         let tally = tallies.of(&Subject::User(name.clone()));
         let limits = limited(&facts.accounts, name);
-        let has_quota = limits.is_some_and(|user| user.quota_bytes.is_some());
-        let reserved = if has_quota { reservations::sum(reservations::of_user(&facts.reservations, name)) } else { 0 };
-        let unpinned_bytes = reserved.saturating_add(meter.unpinned_bytes(name));
+        let charge = books.charge(name);
+        let charged_bytes = if charge.quota_bytes.is_some() { charge.bytes() } else { charge.pinned_bytes };
         UserUsage {
             name: name.clone(),
             pins: tally.pins,
             content_bytes: tally.bytes,
-            charged_bytes: charged_bytes(tally, storing).saturating_add(unpinned_bytes),
-            unpinned_bytes,
+            charged_bytes,
+            unpinned_bytes: charged_bytes - charge.pinned_bytes,
             unmeasured: tally.unmeasured,
             quota_bytes: limits.and_then(|user| user.quota_bytes),
             max_pins: limits.and_then(|user| user.max_pins),

@@ -1,4 +1,4 @@
-//! Finds and cancels unfinished uploads, for several commands.
+//! Finds and cancels the uploads that are unfinished or have no pin, for several commands.
 
 use pinfold_common::Code;
 use pinfold_common::model::pin_filter::{Condition, selects};
@@ -9,8 +9,17 @@ use pinfold_proto::types::{Pin, Reservation};
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, one_line, size_text};
 
-pub async fn list(client: &Client) -> Outcome<Vec<Reservation>> {
-    Ok(client.add().list_uploads(ListUploadsRequest {}).await?.into_inner().reservations)
+/// Passes each upload to `visit`, the oldest first.
+pub async fn list(client: &Client, mut visit: impl FnMut(Reservation) -> Outcome) -> Outcome {
+    let mut after = None;
+    loop {
+        let page = client.add().list_uploads(ListUploadsRequest { after }).await?.into_inner();
+        page.reservations.into_iter().try_for_each(&mut visit)?;
+        after = page.next;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
 }
 
 pub async fn cancel(client: &Client, id: u64) -> Outcome {
@@ -22,12 +31,14 @@ pub async fn cancel(client: &Client, id: u64) -> Outcome {
 
 /// The uploads of the owners that match all conditions, which must be about owners.
 pub async fn matching(client: &Client, conditions: &[Condition]) -> Outcome<Vec<Reservation>> {
-    let mut uploads = match list(client).await {
-        // A peer with 0.4.0 has no list.
-        Err(Failure::Api(error)) if error.code == Code::Incompatible => Vec::new(),
-        uploads => uploads?,
+    let mut uploads = Vec::new();
+    let select = |upload: Reservation| {
+        if selects(conditions, &Pin { owners: vec![upload.owner.clone()], ..Pin::default() }) {
+            uploads.push(upload);
+        }
+        Ok(())
     };
-    uploads.retain(|upload| selects(conditions, &Pin { owners: vec![upload.owner.clone()], ..Pin::default() }));
+    list(client, select).await?;
     Ok(uploads)
 }
 

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use pinfold_common::ids::{cid_from_bytes, peer_from_bytes};
 use pinfold_common::model::phrases::user_name;
-use pinfold_common::model::reservation::{State, charged_bytes, id_text, label, parse_id};
+use pinfold_common::model::reservation::{State, charged_bytes, id_text, is_kept, label, parse_id};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::CreateUploadLinkRequest;
+use pinfold_proto::types::Reservation;
 use serde_json::json;
 
 use super::pin::options::PinOptions;
@@ -17,10 +19,10 @@ use crate::output::{self, one_line, size_text};
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Uploads {
-    /// List large uploads that are running, interrupted ones, and blocks without a pin that count towards a quota.
-    /// Administrators see those of all users
+    /// List large uploads that are running, interrupted ones, and finished ones without a pin. Administrators see those of
+    /// all users
     Ls,
-    /// Cancel uploads, and free their space. Pins do not change
+    /// Cancel uploads, and free their space. The content of a finished one is given up. Pins do not change
     Rm {
         /// As shown by `ctl uploads ls`
         #[arg(value_name = "ID", required = true, value_parser = parse_id)]
@@ -83,27 +85,36 @@ async fn link(client: &Client, encoding: Encoding, arguments: Link) -> Outcome {
 }
 
 async fn ls(client: &Client, encoding: Encoding) -> Outcome {
-    let uploads = list(client).await?;
     let mut table = output::List::new(encoding, &["ID", "OWNER", "STATE", "RESERVED", "CONTENT", "BEGAN", "EXPIRES"]);
-    for upload in &uploads {
+    let mut is_empty = true;
+    let add = |upload: Reservation| {
+        let upload = &upload;
+        is_empty = false;
         let id = id_text(upload.id);
         let state = State::of(upload, Timestamp::now().seconds).name();
         let began = Timestamp::from_seconds(upload.started_seconds);
-        let expires = Timestamp::from_seconds(upload.expire_at_seconds);
+        let expires =
+            if is_kept(upload) { Timestamp::default() } else { Timestamp::from_seconds(upload.expire_at_seconds) };
+        let expiry = if is_kept(upload) { "never".to_owned() } else { expires.to_string() };
+        let roots: Vec<String> =
+            upload.roots.iter().flat_map(|root| cid_from_bytes(root)).map(|cid| cid.to_string()).collect();
+        let peers = upload.copies.iter().flat_map(|copy| peer_from_bytes(&copy.peer_id));
+        let peers: Vec<String> = peers.map(|peer| peer.to_string()).collect();
         let size = size_text(charged_bytes(upload));
-        let texts =
-            [&id, user_name(&upload.owner), state, &size, label(upload), &began.to_string(), &expires.to_string()];
+        let texts = [&id, user_name(&upload.owner), state, &size, label(upload), &began.to_string(), &expiry];
         let cells = || Ok(texts.iter().map(|text| (*text).into()).collect());
         table.add(cells, || match encoding {
             Encoding::Json => output::print_json(&json!({
                 "id": id, "owner": upload.owner, "state": state, "reserved": charged_bytes(upload),
                 "description": upload.description, "name": upload.name, "began": began, "expires": expires,
+                "kept": is_kept(upload), "roots": roots, "peers": peers,
             })),
             Encoding::Text => output::print(&(one_line(&texts.join(" | ")) + "\n")),
-        })?;
-    }
-    if uploads.is_empty() && encoding == Encoding::Text {
-        output::note("there are no unfinished uploads");
+        })
+    };
+    list(client, add).await?;
+    if is_empty && encoding == Encoding::Text {
+        output::note("there are no unfinished uploads, and none without a pin");
         return Ok(());
     }
     table.finish()

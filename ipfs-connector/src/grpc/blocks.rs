@@ -22,8 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Shared;
 use crate::error::ConnectorError;
 use crate::node::{GcMode, NodeError, PutReport, Reader};
-use crate::offers;
-use crate::upload::Stored;
+use crate::receiving::{Stored, offers};
 
 /// Maximum number of roots in a call of `Pinned`.
 const MAX_PINNED: usize = 1000;
@@ -41,7 +40,7 @@ impl Blocks for BlocksService {
         let put = self.0.uploads.store(messages.boxed()).await;
         self.0.trigger.hit();
         match put {
-            Ok(Stored { report, lease, verdict }) => {
+            Ok(Stored { report, hold, parts, verdict }) => {
                 metrics::gauge!("cluster_blocks_put").increment(1.0);
                 metrics::gauge!("cluster_blocks_added").increment(report.blocks as f64);
                 metrics::gauge!("cluster_blocks_added_size").increment(report.bytes as f64);
@@ -52,7 +51,18 @@ impl Blocks for BlocksService {
                     None => (None, None),
                 };
                 let PutReport { blocks, bytes, .. } = report;
-                Ok(Response::new(PutBlocksReply { blocks, bytes, unheld, lease, complete, dag_bytes }))
+                let parts = parts.iter().map(Cid::to_bytes).collect();
+                let cannot_keep = self.0.node.embedded().is_none();
+                Ok(Response::new(PutBlocksReply {
+                    blocks,
+                    bytes,
+                    unheld,
+                    hold,
+                    complete,
+                    dag_bytes,
+                    parts,
+                    cannot_keep,
+                }))
             }
             Err(error) => {
                 metrics::gauge!("cluster_blocks_put_errors").increment(1.0);
@@ -75,26 +85,25 @@ impl Blocks for BlocksService {
         let UnfinishedUploadCall { upload, end } = request.into_inner();
         if end {
             match upload.is_empty() {
-                true => self.0.uploads.check_reservations().await?,
+                true => {
+                    self.0.tracker.catch_up().await;
+                    self.0.collector.compare_holds().await;
+                }
                 false => self.0.uploads.end(&upload).await.map_err(ConnectorError::from)?,
             }
         }
         let node = self.0.node.embedded();
-        let has_upload = node.is_some_and(|node| node.has_upload(&upload));
+        let has_upload = node.is_some_and(|node| node.store().has_upload(&upload));
         Ok(Response::new(UnfinishedUploadReply { keeps_uploads: node.is_some(), has_upload }))
     }
 
     async fn pinned(&self, request: Request<PinnedCall>) -> Result<Response<PinnedReply>, Status> {
-        let PinnedCall { cids, index, lease, upload, is_refused } = request.into_inner();
-        if cids.len() > MAX_PINNED {
-            let why = format!("pinned: {} CIDs given, at most {MAX_PINNED} allowed", cids.len());
+        let news = request.into_inner();
+        if news.cids.len() > MAX_PINNED {
+            let why = format!("pinned: {} CIDs given, at most {MAX_PINNED} allowed", news.cids.len());
             return Err(ConnectorError::Invalid(why).into());
         }
-        if is_refused {
-            self.0.uploads.refused(lease, !cids.is_empty());
-        }
-        self.0.uploads.pinned(cids, index, lease).await;
-        self.0.uploads.end(&upload).await.map_err(ConnectorError::from)?;
+        self.0.uploads.pinned(news).await?;
         Ok(Response::new(PinnedReply {}))
     }
 

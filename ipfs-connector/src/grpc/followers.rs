@@ -282,10 +282,12 @@ mod tests {
         };
         store.follow((0..pins).map(put).collect(), None, ChangeOrigin::Log).await.unwrap();
         let health = Health::default();
+        let consensus = tonic::transport::Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
         // Do not run the queue's task, so that all pins stay queued.
         let (queue, _) = queue::create(queue::Dependencies {
             store: store.clone(),
             node: node.clone(),
+            holds: crate::hold_table::Table::open(None, folder).unwrap(),
             health: health.clone(),
             trigger: Trigger::default(),
             causes: Causes::default(),
@@ -293,11 +295,12 @@ mod tests {
             unpin_disable: false,
             caught_up: watch::channel(false).1,
             shutdown: Shutdown::new(), // The queue does not run, so it never connects.
-            consensus: tonic::transport::Endpoint::from_static("http://127.0.0.1:1").connect_lazy(),
+            consensus: consensus.clone(),
             repair_rate: Default::default(),
         });
         let (verifier, _) = crate::tracker::verifier::create(store.clone(), queue.clone(), node.clone());
-        Tracker { store, queue, verifier, health, node, own: OWN.into(), unfinished_pins: UnfinishedPins::default() }
+        let unfinished_pins = UnfinishedPins::default();
+        Tracker { store, queue, verifier, health, node, own: OWN.into(), consensus, unfinished_pins }
     }
 
     #[tokio::test]

@@ -9,9 +9,9 @@ use pinfold_common::model::pin::PinMode;
 use pinfold_common::{Cid, Error};
 use pinfold_proto::connector::holdings_server::Holdings;
 use pinfold_proto::connector::{
-    AnnounceCall, AnnounceReply, HoldingsCall, HoldingsReply, IncompleteCall, IncompleteReply, LacksCall, LacksReply,
-    MeasureCall, MeasureReply, ProvidesCall, ProvidesReply, RemaindersCall, RemaindersReply, RemoveBlockCall,
-    RemoveBlockReply, VerifyCall,
+    AnnounceCall, AnnounceReply, ContentsCall, ContentsReply, HoldingsCall, HoldingsReply, IncompleteCall,
+    IncompleteReply, KeepersCall, KeepersReply, LacksCall, LacksReply, MeasureCall, MeasureReply, ProvidesCall,
+    ProvidesReply, RemaindersCall, RemaindersReply, RemoveBlockCall, RemoveBlockReply, VerifyCall,
 };
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Verification;
@@ -21,8 +21,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
+use crate::freeing::{remainders, single_blocks};
+use crate::holds::contents;
 use crate::tracker::holdings::PARALLEL;
-use crate::{remainders, single_blocks};
 
 /// Maximum number of CIDs per message.
 const MAX_ITEMS: usize = 1000;
@@ -129,6 +130,29 @@ impl Holdings for HoldingsService {
     async fn remove_block(&self, request: Request<RemoveBlockCall>) -> Result<Response<RemoveBlockReply>, Status> {
         let RemoveBlockCall { cid, only_checks } = request.into_inner();
         Ok(Response::new(single_blocks::remove(&self.0.collector, cid_from_bytes(&cid)?, only_checks).await?))
+    }
+
+    type ContentsStream = ReceiverStream<Result<ContentsReply, Status>>;
+
+    async fn contents(&self, request: Request<ContentsCall>) -> Result<Response<Self::ContentsStream>, Status> {
+        let roots = request.into_inner().roots;
+        check_count(roots.len())?;
+        let roots: Vec<Cid> = roots.iter().map(|root| cid_from_bytes(root)).collect::<Result<_, _>>()?;
+        let shared = self.0.clone();
+        let (replies, stream) = mpsc::channel(REPLIES);
+        tokio::spawn(async move {
+            if let Some(Err(error)) = shared.shutdown.race(contents::list(shared.node.as_ref(), &roots, &replies)).await
+            {
+                // Sending fails only if the caller has disconnected.
+                let _ = replies.send(Err(error.into())).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn keepers(&self, request: Request<KeepersCall>) -> Result<Response<KeepersReply>, Status> {
+        let KeepersCall { cid, user } = request.into_inner();
+        Ok(Response::new(self.0.collector.holds.keepers(&cid_from_bytes(&cid)?, user.as_deref()).await?))
     }
 
     async fn provides(&self, request: Request<ProvidesCall>) -> Result<Response<ProvidesReply>, Status> {

@@ -25,13 +25,13 @@ use pinfold_proto::connector::outside_server::OutsideServer;
 use pinfold_proto::connector::tracker_server::TrackerServer;
 use tonic::service::Routes;
 
-use crate::collection::Collector;
 use crate::data_folder::DataFolder;
+use crate::freeing::Collector;
 use crate::health::Health;
 use crate::node::IpfsNode;
+use crate::receiving::Uploads;
 use crate::tracker::Tracker;
 use crate::trigger::Trigger;
-use crate::upload::Uploads;
 
 /// State that all handlers share.
 pub struct Shared {

@@ -168,7 +168,7 @@ impl Tracker for TrackerService {
             collects_only_on_request: node.embedded().is_some_and(|node| node.retention().is_none()),
             garbage_bytes: node.embedded().map_or(0, |node| node.garbage_bytes()),
             network: node.embedded().and_then(|node| node.network()).map(crate::network::state),
-            unpinned: node.embedded().map(|node| self.0.collector.unpinned.content(node)),
+            unpinned: self.0.collector.holds.unpinned_content().await,
             absent_folder: String::new(),
             emptied_seconds: data_folder.map_or(0, |folder| folder.emptied_seconds()),
             remains: remains.iter().map(|path| path.display().to_string()).collect(),

@@ -1,8 +1,8 @@
 //! Builds directories that only serve to link to other blocks.
 
-use ipfs_unixfs::{Attributes, CidFormat, DirectoryEntries, codec};
-
+use ipfs_unixfs::{Attributes, CidFormat, DirectoryEntries};
 use pinfold_common::Cid;
+use pinfold_common::model::reservation::as_raw;
 
 use crate::node::{Block, NodeError, Result};
 
@@ -12,17 +12,21 @@ pub const MAX_ENTRIES: usize = 2000;
 /// Returns a root that keeps these blocks but not what they link to, and the directories that this needs. Kubo stores
 /// blocks by their hash, and does not look into one that is linked as raw data.
 pub fn keeping_only(blocks: &[Cid]) -> Result<(Option<Cid>, Vec<Block>)> {
-    let as_raw = |cid: &Cid| Cid::new_v1(codec::RAW, *cid.hash());
     if let [only] = blocks {
         return Ok((Some(as_raw(only)), Vec::new()));
     }
-
-    let mut directories: Vec<Block> = Vec::new();
-    for group in blocks.chunks(MAX_ENTRIES) {
-        let previous = directories.last().map(|block| block.cid);
-        directories.extend(of(group.iter().map(as_raw).chain(previous))?);
-    }
+    let directories = linking(&blocks.iter().map(as_raw).collect::<Vec<_>>())?;
     Ok((directories.last().map(|block| block.cid), directories))
+}
+
+/// Returns the blocks of directories that link to all these CIDs. The last block is the root.
+pub fn linking(cids: &[Cid]) -> Result<Vec<Block>> {
+    let mut directories: Vec<Block> = Vec::new();
+    for group in cids.chunks(MAX_ENTRIES) {
+        let previous = directories.last().map(|block| block.cid);
+        directories.extend(of(group.iter().copied().chain(previous))?);
+    }
+    Ok(directories)
 }
 
 /// Returns the blocks of a directory with these entries. The last block is its root.

@@ -21,9 +21,9 @@ use pinfold_common::{Cid, PeerId};
 
 pub use absent::AbsentNode;
 pub use ipfs_node::{
-    Audience, Block, Blocks, Check, DEFAULT_PROTECTION, Findings, GcEvent, GcEvents, MAX_ORIGINS_DIALED, MissingBlock,
-    NodeError, NodeId, PinAdd, PinEvent, PinEvents, PinList, PinProgress, PinState, PutReport, Reader, RepoStat,
-    Result, Roots, VerifyEvent, VerifyEvents,
+    Audience, Block, Blocks, Check, Findings, GcEvent, GcEvents, MAX_ORIGINS_DIALED, MissingBlock, NodeError, NodeId,
+    PinAdd, PinEvent, PinEvents, PinList, PinProgress, PinState, PutReport, Reader, RepoStat, Result, Roots,
+    VerifyEvent, VerifyEvents,
 };
 pub use peer_exchange::PeerExchange;
 pub use pinfold_common::disk::Disk;

@@ -255,6 +255,10 @@ async fn unpin(worker: &Worker, cid: &Cid, ownership: Ownership, is_uncertain: b
     if worker.unpin_disable {
         return Outcome::Refused("unpinning is disabled by ipfs_connector.ipfshttp.unpin_disable".to_owned());
     }
+    // Otherwise, the hold of an upload would keep the content public a little longer than its pin.
+    if let Err(error) = super::pinned_holds::end_pinned(&worker.holds, &worker.store).await {
+        tracing::debug!(%error, "cannot end the holds of pinned uploads");
+    }
     if let Err(error) = remove(worker, cid, ownership).await {
         return worker.failure(error).await;
     }

@@ -15,6 +15,7 @@ use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::machine::member::{self, REJOINED_FILE};
 use pinfold_common::model::peerset::View;
+use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call, explain};
 use pinfold_common::security::tls::ServiceKind;
@@ -205,7 +206,12 @@ impl Follower {
         if !caught_up {
             self.set_caught_up(false);
         }
-        if changes.iter().any(|change| matches!(change, Change::Removed { .. })) {
+        // A direct pin may have been recursive before.
+        let may_release = |change: &Change| match change {
+            Change::Put(entry) => entry.mode == PinMode::Direct,
+            Change::Removed { .. } => true,
+        };
+        if changes.iter().any(may_release) {
             self.node.forget_fetched_blocks();
         }
         let index = cursor.as_ref().map(|cursor| cursor.index);

@@ -6,6 +6,7 @@ pub mod adoption;
 mod attempt;
 pub mod causes;
 pub mod check;
+pub mod currency;
 pub mod follow;
 pub mod gc_mode;
 mod hashed;
@@ -16,7 +17,9 @@ mod listing;
 mod look_up;
 mod meter;
 pub mod node_failures;
+pub mod owned;
 mod pin_list_cache;
+pub mod pinned_holds;
 pub mod plan;
 pub mod probe;
 pub mod queue;
@@ -75,6 +78,8 @@ pub struct Tracker {
     pub health: Health,
     pub node: Arc<dyn IpfsNode>,
     pub own: Arc<[u8]>,
+    /// The connection to this peer's consensus-svc.
+    pub consensus: tonic::transport::Channel,
     pub unfinished_pins: UnfinishedPins,
 }
 

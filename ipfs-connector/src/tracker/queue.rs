@@ -61,6 +61,7 @@ pub struct Queue {
 pub struct Dependencies {
     pub store: Store,
     pub node: Arc<dyn IpfsNode>,
+    pub holds: crate::hold_table::Table,
     pub health: Health,
     pub trigger: Trigger,
     pub causes: Causes,
@@ -152,6 +153,7 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
     let Dependencies {
         store,
         node,
+        holds,
         health,
         trigger,
         causes,
@@ -178,6 +180,7 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
     let look_ups = Semaphore::new(look_up::MAX_LOOK_UPS);
     let repairs = RepairAttempts::new(node.clone(), wanted);
     let worker = Worker {
+        holds,
         store,
         node,
         health,

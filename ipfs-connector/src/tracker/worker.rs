@@ -38,6 +38,7 @@ pub enum Message {
 pub struct Worker {
     pub store: Store,
     pub node: Arc<dyn IpfsNode>,
+    pub holds: crate::hold_table::Table,
     pub health: Health,
     pub trigger: Trigger,
     pub causes: Causes,

@@ -248,12 +248,8 @@ impl KuboSim {
 
 async fn engine(source: Option<&Arc<KuboSim>>) -> Engine {
     let folder = tempfile::tempdir().unwrap();
-    let config = EmbeddedConfig {
-        storage_max_bytes: Some(1_000_000_000),
-        // As in Kubo, blocks are not protected before they are pinned.
-        protection: Duration::ZERO,
-        ..EmbeddedConfig::new(folder.path().join("repo"))
-    };
+    let config =
+        EmbeddedConfig { storage_max_bytes: Some(1_000_000_000), ..EmbeddedConfig::new(folder.path().join("repo")) };
     let exchanges: Vec<Arc<dyn BlockExchange>> =
         source.map(|source| Arc::new(Network(source.clone())) as Arc<dyn BlockExchange>).into_iter().collect();
     Engine { node: EmbeddedNode::open(config, exchanges).await.unwrap(), _folder: folder }

@@ -9,6 +9,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cid::Cid;
 use futures::StreamExt as _;
+use ipfs_blockstore::Release;
+use ipfs_blockstore::store::{Hold, Holding};
 use ipfs_connector::node::{Block, GcEvent, IpfsNode, NodeError, PinAdd, PinState};
 use ipfs_network::exchange::{BlockExchange, Want};
 use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reach};
@@ -126,8 +128,7 @@ async fn an_error_does_not_quote_a_file_that_contains_only_the_private_key() {
 #[tokio::test]
 async fn the_storage_limit_holds_and_gc_frees_space() {
     let folder = tempfile::tempdir().unwrap();
-    let config =
-        EmbeddedConfig { storage_max_bytes: Some(250_000), protection: Duration::ZERO, ..self::config(&folder) };
+    let config = EmbeddedConfig { storage_max_bytes: Some(250_000), ..self::config(&folder) };
     let node = EmbeddedNode::open(config, Vec::new()).await.unwrap();
     let fits = [leaf(100_000), leaf(100_000)];
     put(&node, &fits).await;
@@ -153,17 +154,23 @@ async fn a_pin_beyond_the_storage_limit_fails() {
     assert!(node.repo_stat().await.unwrap().size_bytes <= 5_000);
 }
 
+async fn put_under_hold(node: &EmbeddedNode, blocks: &[Block]) -> u64 {
+    let upload = node.upload(b"", 0, Holding::Dags).await.unwrap();
+    upload.put(stream(blocks)).await.unwrap();
+    upload.finish(Hold::default(), &[blocks[0].cid]).await.unwrap()
+}
+
 #[tokio::test]
 async fn new_blocks_survive_gc_until_they_are_unpinned() {
     let folder = tempfile::tempdir().unwrap();
     let node = open(&folder, Vec::new()).await;
     let held = tree(1, 3);
-    put(&node, &held).await;
+    let hold = put_under_hold(&node, &held).await;
     assert_eq!(gc(&node).await, []);
     assert_eq!(count_here(&node, &held).await, held.len());
-    // The pin has replaced the temporary protection of the new blocks, so nothing protects them after the CID is
-    // unpinned.
     pin(&node, held[0].cid, PinMode::Recursive).await.unwrap();
+    node.end_holds(&[hold], Release::Unwanted).await.unwrap();
+    assert_eq!(gc(&node).await, []);
     node.pin_rm(&held[0].cid).await.unwrap();
     assert_eq!(gc(&node).await.len(), held.len());
 }
@@ -171,7 +178,7 @@ async fn new_blocks_survive_gc_until_they_are_unpinned() {
 /// Garbage collection removes no blocks of a running pin, whether it found them on disk or fetched them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gc_takes_no_blocks_from_a_running_pin() {
-    let pair = pair_with(|config| config.protection = Duration::ZERO).await;
+    let pair = pair_with(|_| ()).await;
     let blocks = tree(1, 100);
     // The root and half of the leaves exist nowhere else, and only the running pin protects them.
     put(&pair.other, &blocks[50..]).await;
@@ -211,8 +218,9 @@ async fn parallel_uploads_lose_no_blocks_to_repeated_gc() {
                 while nth < ADDS || gc_runs.load(Ordering::SeqCst) < 2 {
                     nth += 1;
                     let blocks = tree(2, 10);
-                    put(&*node, &blocks).await;
+                    let hold = put_under_hold(&node, &blocks).await;
                     pin(&*node, blocks[0].cid, PinMode::Recursive).await.unwrap();
+                    node.end_holds(&[hold], Release::Unwanted).await.unwrap();
                     match nth % 2 {
                         0 => kept.push(blocks),
                         _ => node.pin_rm(&blocks[0].cid).await.unwrap(),
@@ -341,8 +349,7 @@ async fn a_dag_with_an_unknown_codec_or_hash_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_one_gc_runs_at_a_time() {
     let folder = tempfile::tempdir().unwrap();
-    let config = EmbeddedConfig { protection: Duration::ZERO, ..config(&folder) };
-    let node = EmbeddedNode::open(config, Vec::new()).await.unwrap();
+    let node = open(&folder, Vec::new()).await;
     let leaves: Vec<_> = (0..500).map(|_| leaf(20)).collect();
     put(&node, &leaves).await;
     // The test reads no events of this garbage collection, so the collection pauses before its end.
@@ -418,7 +425,7 @@ async fn a_block_that_the_disk_cannot_read_comes_from_another_peer_and_is_replac
     let pair = pair().await;
     let block = leaf(100_000);
     for node in [&pair.node, &pair.other] {
-        put(node, std::slice::from_ref(&block)).await;
+        put_under_hold(node, std::slice::from_ref(&block)).await;
     }
     let file = file_of(&pair.folders[0], &block);
     make_unreadable(&file);

@@ -1,4 +1,4 @@
-//! The links between blocks, and from pins and temporary pins to blocks. All functions run in the caller's transaction.
+//! The links between blocks, and from pins and holds to blocks. All functions run in the caller's transaction.
 //!
 //! Lists are passed to SQLite as JSON, so that one prepared statement serves every length. Each call is a trip to
 //! another thread, so some have several statements. These must take their parameters in order, without numbers.
@@ -79,13 +79,14 @@ impl Node {
     }
 }
 
-/// Why a pin or a temporary pin no longer holds its blocks.
+/// Why a pin or a hold no longer keeps its blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
-    /// Nobody will want the blocks back.
+    /// Nobody will want the blocks back, and strangers do not get them.
     Unwanted,
-    /// They were stored without a pin.
+    /// They stay for the retention time, and strangers still get them.
     Expired,
+    /// The same, but strangers do not get them.
     Unpinned,
     Purged,
 }
@@ -133,7 +134,7 @@ pub async fn link(connection: &mut SqliteConnection, links: &[(i64, &Node)]) -> 
     Ok(children)
 }
 
-/// Removes all links of pins or temporary pins, which are given by their positive IDs.
+/// Removes all links of pins, which are given by their positive IDs.
 pub async fn release(
     connection: &mut SqliteConnection,
     holders: &[i64],
@@ -152,6 +153,24 @@ pub async fn release(
         sqlx::query(mark).bind(&holders).bind(time).bind(is_removed).execute(&mut *connection).await?;
     }
     for_list(connection, "DELETE FROM links WHERE parent IN (SELECT -value FROM json_each(?))", &holders).await?;
+    Ok(())
+}
+
+/// The same for holds. They leave no mark on the blocks that others still need, and do not undo a purge.
+pub async fn release_holds(
+    connection: &mut SqliteConnection,
+    holds: &[i64],
+    why: Release,
+    clock: &RunningClock,
+) -> sqlx::Result<()> {
+    let time = if why == Release::Unwanted { None } else { Some(clock.stamp(connection).await?) };
+    let release = "UPDATE blocks SET released_at = iif(released_at < 0, released_at, ifnull(?, released_at)),
+            removed = max(removed, ?)
+        WHERE id IN (SELECT child / 8 FROM json_each(?) j CROSS JOIN links ON links.parent = -j.value
+            GROUP BY child HAVING count(*) >= (SELECT refs FROM nodes WHERE id = child));
+        DELETE FROM links WHERE parent IN (SELECT -value FROM json_each(?))";
+    let release = sqlx::query(release).bind(time).bind(why != Release::Expired).bind(list(holds)).bind(list(holds));
+    release.execute(connection).await?;
     Ok(())
 }
 

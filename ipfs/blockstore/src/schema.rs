@@ -7,8 +7,12 @@ use pinfold_sqlite::{IN_HEADER, Schema, Step};
 use sqlx::{Connection as _, SqliteConnection};
 
 /// The version also describes the files of the blocks. Format 1 had its index in another file: see `store::legacy`.
-pub const SCHEMA: Schema =
-    Schema { version: 3, version_query: IN_HEADER, tables: TABLES, steps: &[Step { from: 2, statements: FROM_2 }] };
+pub const SCHEMA: Schema = Schema {
+    version: 4,
+    version_query: IN_HEADER,
+    tables: TABLES,
+    steps: &[Step { from: 2, statements: FROM_2 }, Step { from: 3, statements: FROM_3 }],
+};
 
 /// Whether a database has all tables, indexes and triggers as [`SCHEMA`] defines them, each in its own place. They are
 /// stored as text, in which a wrong byte can have a meaning too.
@@ -74,6 +78,46 @@ PRAGMA user_version = 3;
     };
 }
 
+/// See [`crate::store::Hold`].
+macro_rules! holds_table {
+    () => {
+        "
+CREATE TABLE holds (
+  id INTEGER PRIMARY KEY,
+  stage INTEGER NOT NULL,
+  since INTEGER NOT NULL,
+  is_kept INTEGER NOT NULL,
+  is_closed INTEGER NOT NULL,
+  user TEXT NOT NULL,
+  bytes INTEGER NOT NULL,
+  number INTEGER NOT NULL,
+  note BLOB NOT NULL);
+CREATE INDEX holds_by_stage ON holds (stage);
+PRAGMA user_version = 4;
+"
+    };
+}
+
+/// Makes holds of the kept uploads and the unfinished uploads of format 3. They keep their IDs, and so their links. A
+/// kept upload counts as begun when its tops were last hashed, which is not before it has. An
+/// unfinished upload without a reservation belongs to nobody, and ends. The mark tells the connector that no hold is
+/// missing, which is not so during a rebuild.
+const FROM_3: &str = concat!(
+    holds_table!(),
+    "CREATE TABLE IF NOT EXISTS unpinned (id, user, is_charged, bytes);
+    INSERT INTO holds SELECT id, 3, ifnull((SELECT value FROM meta WHERE key = 'clock'), unixepoch()) - unixepoch()
+        + ifnull((SELECT max(checked_at) FROM links JOIN blocks b ON b.id = child / 8 WHERE parent = -u.id), unixepoch()),
+        1, is_charged, user, bytes, is_charged, x'' FROM unpinned u;
+    DROP TABLE unpinned;
+    INSERT INTO holds SELECT p.value, 0, u.value, 0, 0, '', 0, r.value, unhex(substr(p.key, 12)) FROM meta p
+        CROSS JOIN meta u ON u.key = replace(p.key, 'upload_pin ', 'upload_used ')
+        CROSS JOIN meta r ON r.key = replace(p.key, 'upload_pin ', 'upload_reservation ')
+        WHERE p.key GLOB 'upload_pin *' AND r.value != 0 AND EXISTS (SELECT 1 FROM links WHERE parent = -p.value);
+    DELETE FROM meta WHERE key GLOB 'upload_*';
+    INSERT INTO meta SELECT 'holds_of_log', 1
+        WHERE (SELECT count(*) FROM meta WHERE key IN ('adopting', 'is_rebuild') AND value) < 2;"
+);
+
 /// Changes only definitions, so it takes neither time nor space. Rows without the new columns have NULL in them. The
 /// index of the former `UNIQUE` constraint therefore has exactly the entries of the index `old_hashes`.
 const FROM_2: &str = concat!(
@@ -88,13 +132,14 @@ const FROM_2: &str = concat!(
     short_keys_table!()
 );
 
-/// In these tables, "lease" means a temporary pin. `released_at` and `touched_at` are times of the running clock.
+/// In these tables, "lease" means a hold. `released_at` and `touched_at` are times of the running clock.
 const TABLES: &str = concat!(
     blocks_table!(),
     ";",
     old_hashes_index!(),
     ";",
     short_keys_table!(),
+    holds_table!(),
     "
 CREATE TABLE meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
 
@@ -203,7 +248,7 @@ mod tests {
 
     #[tokio::test]
     async fn format_2_keeps_its_rows_and_its_index() {
-        let new_parts = concat!(blocks_table!(), ";", old_hashes_index!(), ";", short_keys_table!());
+        let new_parts = concat!(blocks_table!(), ";", old_hashes_index!(), ";", short_keys_table!(), holds_table!());
         let old_parts =
             "CREATE TABLE blocks (id INTEGER PRIMARY KEY, hash BLOB NOT NULL UNIQUE, size INTEGER, small INTEGER,
             damaged INTEGER NOT NULL DEFAULT 0, checked_at INTEGER NOT NULL DEFAULT 0, holds INTEGER NOT NULL DEFAULT 0,
@@ -226,5 +271,29 @@ mod tests {
         sqlx::query("DELETE FROM blocks WHERE id = 8").execute(&mut connection).await.unwrap();
         let verdict: String = sqlx::query_scalar("PRAGMA integrity_check").fetch_one(&mut connection).await.unwrap();
         assert_eq!(verdict, "ok");
+    }
+
+    #[tokio::test]
+    async fn the_uploads_of_format_3_become_holds() {
+        let old_parts = "CREATE TABLE unpinned
+              (id INTEGER PRIMARY KEY AUTOINCREMENT, user TEXT NOT NULL, is_charged INTEGER NOT NULL, bytes INTEGER NOT NULL);
+            PRAGMA user_version = 3;";
+        let rows = "INSERT INTO unpinned VALUES (50, 'bob', 1, 1000);
+            INSERT INTO blocks (id, hash, checked_at) VALUES (1, x'01', unixepoch() - 600);
+            INSERT INTO meta VALUES ('clock', 5000);
+            INSERT INTO links (parent, child) VALUES (-50, 8), (-51, 16), (-52, 24);
+            INSERT INTO meta VALUES ('upload_pin 0a', 51), ('upload_used 0a', 77), ('upload_reservation 0a', -2),
+              ('upload_pin 0b', 52), ('upload_used 0b', 78);";
+        let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
+        let format_3 = TABLES.replace(holds_table!(), old_parts) + rows;
+        sqlx::raw_sql(sqlx::AssertSqlSafe(format_3)).execute(&mut connection).await.unwrap();
+
+        SCHEMA.prepare(&mut connection).await.unwrap();
+
+        assert!(is_intact(&mut connection).await.unwrap());
+        let holds = "SELECT format('%d %d %d %s %d %d %s', id, stage, (since + 5) / 10, user, bytes, number, hex(note))
+            FROM holds ORDER BY id";
+        let holds: Vec<String> = sqlx::query_scalar(holds).fetch_all(&mut connection).await.unwrap();
+        assert_eq!(holds, ["50 3 440 bob 1000 1 ", "51 0 8  0 -2 0A"]);
     }
 }

@@ -8,8 +8,6 @@ use ipfs_network::routers::Routers;
 use multiaddr::Multiaddr;
 use pinfold_base::shutdown::Shutdown;
 
-use crate::DEFAULT_PROTECTION;
-
 /// Default number of blocks that one pin fetches in parallel.
 const FETCH_PARALLEL: usize = 24;
 const BATCH_BLOCKS: usize = 1024;
@@ -35,8 +33,6 @@ pub struct EmbeddedConfig {
     pub batch_blocks: usize,
     /// Maximum time without progress before a pin is given up.
     pub pin_timeout: Duration,
-    /// Time for which the blocks of an upload are protected from garbage collection, unless they are pinned before.
-    pub protection: Duration,
     /// If set, the owner of the node collects garbage after this time, and strangers do not get removed content.
     pub retention: Option<Duration>,
     /// URL of the IPFS gateway that serves this node's content.
@@ -59,7 +55,6 @@ impl EmbeddedConfig {
             fetch_parallel: FETCH_PARALLEL,
             batch_blocks: BATCH_BLOCKS,
             pin_timeout: Duration::from_secs(120),
-            protection: DEFAULT_PROTECTION,
             retention: None,
             own_gateway: None,
             own_addresses: Vec::new(),

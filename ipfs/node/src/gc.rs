@@ -1,4 +1,4 @@
-//! Garbage collection. The store knows which blocks no pin and no temporary pin needs, so a collection only adds the
+//! Garbage collection. The store knows which blocks no pin and no hold needs, so a collection only adds the
 //! roots that its caller wants to keep, and removes the rest in small steps. Pins and uploads continue meanwhile, so
 //! it asks its caller again from time to time.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use ipfs_blockstore::StoreError;
 use ipfs_blockstore::key::Key;
-use ipfs_blockstore::store::{Collected, Cutoff, Rescued, TempPin};
+use ipfs_blockstore::store::{Collected, Cutoff, OpenHold, Rescued};
 use pinfold_base::worker::Run;
 use pinfold_base::{Cid, PinMode};
 use tokio::sync::mpsc;
@@ -53,7 +53,7 @@ fn retention(inner: &Inner, extra: Duration) -> Cutoff {
 /// Whether [`Goal::Due`] would remove something.
 pub async fn is_due(inner: &Inner) -> Result<bool> {
     let store = &inner.store;
-    store.end_temp_pins().await?;
+    store.release_dropped().await?;
     if store.adoption().is_some() {
         return Ok(false);
     }
@@ -90,7 +90,7 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
     wait_for_conversion(inner).await?;
     remove_abandoned_pins(inner).await?;
     store.tidy_uploads().await?;
-    store.end_temp_pins().await?;
+    store.release_dropped().await?;
     if let Goal::Purge { roots, spared } = &goal {
         store.purge(roots, spared).await?;
     }
@@ -101,7 +101,7 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
 
     let mut protection = Protection {
         keeps: keeps.fuse().boxed(),
-        temp_pin: store.temp_pin_for_collection(),
+        hold: store.open_hold(),
         rescued: Rescued::Keep,
         asked_at: Instant::now(),
         valid_until: Instant::now(),
@@ -113,13 +113,13 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
     inner.recent.clear();
     drop(protection);
     swept?;
-    Ok(store.end_temp_pins().await?)
+    Ok(store.release_dropped().await?)
 }
 
 /// Holds what the caller of a collection wants to keep.
 struct Protection {
     keeps: Keeps,
-    temp_pin: Arc<TempPin>,
+    hold: Arc<OpenHold>,
     rescued: Rescued,
     /// When the caller was last asked. It has not decided about garbage that has become due since.
     asked_at: Instant,
@@ -134,7 +134,7 @@ impl Protection {
             let mut roots = keep.roots.ready_chunks(ROOTS_AT_ONCE);
             while let Some(some) = roots.next().await {
                 let some: Vec<Cid> = some.into_iter().collect::<Result<_>>()?;
-                inner.store.hold(&self.temp_pin, &some).await?;
+                inner.store.hold(&self.hold, &some).await?;
             }
         }
         self.valid_until = Instant::now() + MIN_ASK_INTERVAL.max(self.asked_at.elapsed() * ASK_INTERVAL_FACTOR);

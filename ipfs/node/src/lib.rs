@@ -21,7 +21,6 @@ mod reader;
 mod sources;
 mod task_stream;
 mod types;
-mod unpinned;
 mod upkeep;
 mod uploads;
 
@@ -40,7 +39,7 @@ use ipfs_network::{Mode, Network};
 
 use ipfs_blockstore::now;
 use ipfs_blockstore::recent::RecentBlocks;
-use ipfs_blockstore::store::{Enqueued, Options, Store, TempPin, Usage};
+use ipfs_blockstore::store::{Enqueued, OpenHold, Options, Store, Usage};
 
 use ipfs_network::exchange::{BlockExchange, Gateways, Providers};
 use ipfs_unixfs::content::check_in_background;
@@ -63,17 +62,14 @@ use self::race::Race;
 pub use config::EmbeddedConfig;
 pub use error::{NodeError, Result};
 pub use gc::Goal;
-pub use ipfs_blockstore::PinState;
-pub use ipfs_blockstore::store::{
-    Finished, Holding, KeptUpload, Neighbours, Reader, Remainder, Rescued, ReservedUpload, Unpinned,
-};
+pub use ipfs_blockstore::store::{Hold, Holding, Neighbours, Reader, Remainder, Rescued, Stage};
+pub use ipfs_blockstore::{PinState, Release};
 pub use reader::{Caching, NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;
 pub use types::{
-    Audience, Block, Blocks, Check, DEFAULT_PROTECTION, Findings, GcEvent, GcEvents, Keep, Keeps, MAX_ORIGINS_DIALED,
-    MissingBlock, NodeId, PinAdd, PinEvent, PinEvents, PinList, PinProgress, PutReport, RepoStat, Roots, VerifyEvent,
-    VerifyEvents,
+    Audience, Block, Blocks, Check, Findings, GcEvent, GcEvents, Keep, Keeps, MAX_ORIGINS_DIALED, MissingBlock, NodeId,
+    PinAdd, PinEvent, PinEvents, PinList, PinProgress, PutReport, RepoStat, Roots, VerifyEvent, VerifyEvents,
 };
 pub use uploads::{Measuring, Received, Upload};
 
@@ -142,7 +138,6 @@ impl EmbeddedNode {
             folder: config.folder.clone(),
             storage_max_bytes: config.storage_max_bytes,
             cache_bytes: config.cache_bytes,
-            temp_pin_time: config.protection,
             shutdown: config.shutdown.clone(),
         })
         .await?;
@@ -243,7 +238,7 @@ fn start_upkeep(inner: &Arc<Inner>, store: Store) {
 
 impl Inner {
     /// Verifies and queues blocks. Blocks with an identity CID are not stored.
-    async fn enqueue(&self, blocks: Vec<Result<Block>>, temp_pin: &Arc<TempPin>) -> Result<(PutReport, Enqueued)> {
+    async fn enqueue(&self, blocks: Vec<Result<Block>>, hold: &Arc<OpenHold>) -> Result<(PutReport, Enqueued)> {
         self.set_busy();
         let checked = check_in_background(blocks.into_iter().collect::<Result<_>>()?).await;
         let mut blocks: Vec<Verified> = checked.into_iter().collect::<Result<_, _>>()?;
@@ -251,7 +246,7 @@ impl Inner {
 
         let bytes = blocks.iter().map(|block| block.data().len() as u64).sum();
         let report = PutReport { blocks: blocks.len() as u64, bytes, may_be_collected: false };
-        Ok((report, self.store.enqueue(blocks, Some(temp_pin)).await?))
+        Ok((report, self.store.enqueue(blocks, Some(hold)).await?))
     }
 
     /// Reads the first blocks of a list from the disk.
@@ -366,19 +361,33 @@ impl EmbeddedNode {
         self.0.config.own_gateway.clone()
     }
 
+    /// Stores blocks that nothing holds, so that they are garbage from the start.
     pub async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
-        let temp_pin = self.0.store.temp_pin();
-        let report = self.put_under(&temp_pin, blocks).await?;
-        self.0.store.finish(&temp_pin);
+        let hold = self.0.store.open_hold();
+        let report = self.put_under(&hold, blocks).await?;
+        self.0.store.end_holds(&[hold.id()], Release::Expired).await?;
         Ok(report)
     }
 
-    async fn put_under(&self, temp_pin: &Arc<TempPin>, blocks: Blocks) -> Result<PutReport> {
+    /// The store, for its holds.
+    pub fn store(&self) -> &Store {
+        &self.0.store
+    }
+
+    /// See [`Store::end_holds`].
+    pub async fn end_holds(&self, ids: &[u64], why: Release) -> Result<()> {
+        self.0.store.end_holds(ids, why).await?;
+        self.0.store.settle().await?;
+        self.0.recent.clear();
+        Ok(())
+    }
+
+    async fn put_under(&self, hold: &Arc<OpenHold>, blocks: Blocks) -> Result<PutReport> {
         let mut groups = blocks.ready_chunks(GROUP_BLOCKS);
         let mut total = PutReport::default();
         let mut storing = FuturesUnordered::new();
         while let Some(group) = groups.next().await {
-            let (report, group) = self.0.enqueue(group, temp_pin).await?;
+            let (report, group) = self.0.enqueue(group, hold).await?;
             total.blocks += report.blocks;
             total.bytes += report.bytes;
             storing.push(group.on_disk());
@@ -532,7 +541,6 @@ impl EmbeddedNode {
             return Ok(store.pin_started(cid, PinMode::Recursive).await?);
         }
         if row.is_none_or(|row| row.pinned.is_none() && row.pinning == Some(PinMode::Recursive)) {
-            // The removal of a pin also ends the protection of the upload that has brought its root.
             store.pin_started(cid, PinMode::Recursive).await?;
             self.pin_rm(cid).await?;
         }

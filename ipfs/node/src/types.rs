@@ -1,7 +1,5 @@
 //! The requests that an IPFS node takes, and its results.
 
-use std::time::Duration;
-
 use futures::stream::BoxStream;
 use ipfs_blockstore::store::Rescued;
 use multiaddr::Multiaddr;
@@ -10,9 +8,6 @@ use pinfold_base::disk::Disk;
 use pinfold_base::{Cid, PeerId, PinMode};
 
 use crate::Result;
-
-/// Default time for which a new block is protected from garbage collection. Kubo has no such protection.
-pub const DEFAULT_PROTECTION: Duration = Duration::from_secs(3600);
 
 pub use ipfs_unixfs::Block;
 

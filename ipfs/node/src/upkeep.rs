@@ -23,7 +23,9 @@ const MAX_REST_FACTOR: u32 = 4;
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(200);
-const TEMP_PIN_INTERVAL: Duration = Duration::from_secs(10);
+const TIDY_INTERVAL: Duration = Duration::from_secs(10);
+/// Holds that are dropped within this time share a transaction.
+const RELEASE_DELAY: Duration = Duration::from_millis(100);
 /// Interval at which the running time is saved while there is garbage. A crash prolongs the retention by up to this.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -43,15 +45,15 @@ pub async fn convert(store: Store, worker: Worker) {
     }
 }
 
-/// Ends temporary pins, and lets garbage and the cache grow old.
+/// Releases the blocks of failed uploads, and lets garbage and the cache grow old.
 pub async fn keep_time(store: Store) {
     let mut saved = Instant::now();
     loop {
         if let Err(error) = store.tidy_uploads().await {
             tracing::debug!(%error, "cannot tidy the unfinished uploads; retrying");
         }
-        if let Err(error) = store.end_temp_pins().await {
-            tracing::debug!(%error, "cannot end temporary pins; retrying");
+        if let Err(error) = store.release_dropped().await {
+            tracing::debug!(%error, "cannot release the blocks of failed uploads; retrying");
         }
         if store.usage().garbage_bytes > 0 && saved.elapsed() >= CLOCK_INTERVAL {
             saved = Instant::now();
@@ -60,7 +62,10 @@ pub async fn keep_time(store: Store) {
             }
         }
         store.tidy_cache().await;
-        doze(TEMP_PIN_INTERVAL).await;
+        tokio::select! {
+            () = doze(TIDY_INTERVAL) => {}
+            () = store.wait_for_dropped() => tokio::time::sleep(RELEASE_DELAY).await,
+        }
     }
 }
 

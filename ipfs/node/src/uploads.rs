@@ -3,10 +3,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use ipfs_blockstore::store::{Finished, Holding, ReservedUpload, Unpinned};
-use ipfs_blockstore::store::{Holders, Presence, QUICK_LINKS, TempPin};
-use ipfs_unixfs::{MAX_UPLOAD_ROOTS, codec};
-use ipfs_unixfs::{Verified, inline_data, stored_links};
+use ipfs_blockstore::store::{Hold, Holders, Holding, OpenHold, Presence, QUICK_LINKS};
+use ipfs_unixfs::{Verified, codec, inline_data, stored_links};
 use pinfold_base::Cid;
 
 use super::EmbeddedNode;
@@ -19,7 +17,8 @@ const VOUCHED_BYTES: usize = 4 * 1024 * 1024;
 #[derive(Clone)]
 pub struct Upload {
     node: EmbeddedNode,
-    temp_pin: Arc<TempPin>,
+    hold: Arc<OpenHold>,
+    can_continue: bool,
 }
 
 /// How much effort the size of a DAG is worth.
@@ -40,36 +39,13 @@ pub enum Received {
 }
 
 impl EmbeddedNode {
-    pub fn has_upload(&self, key: &[u8]) -> bool {
-        self.0.store.has_upload(key)
-    }
-
-    /// Begins or continues an upload. See [`ReservedUpload`] for `reservation`.
-    pub async fn upload(&self, key: &[u8], reservation: Option<u64>, holding: Holding) -> Result<Upload> {
-        let temp_pin = self.0.store.upload(key, reservation).await?;
-        temp_pin.set_holding(holding);
-        Ok(Upload { node: self.clone(), temp_pin })
-    }
-
-    /// Begins an upload that cannot be continued.
-    pub fn single_upload(&self, holding: Holding) -> Upload {
-        let temp_pin = self.0.store.temp_pin();
-        temp_pin.set_holding(holding);
-        Upload { node: self.clone(), temp_pin }
-    }
-
-    pub fn reserved_uploads(&self) -> Vec<ReservedUpload> {
-        self.0.store.reserved_uploads()
-    }
-
-    /// The blocks of a finished upload become garbage, as they would after an hour.
-    pub fn expire(&self, upload: Finished) {
-        self.0.store.expire(upload);
-    }
-
-    /// The blocks of a finished upload become garbage that nobody wants back.
-    pub fn abandon(&self, upload: Finished) {
-        self.0.store.abandon(upload);
+    /// Begins or continues an upload. It cannot be continued if `key` is empty. See
+    /// [`UnfinishedUpload`](ipfs_blockstore::store::UnfinishedUpload) for `reservation`.
+    pub async fn upload(&self, key: &[u8], reservation: u64, holding: Holding) -> Result<Upload> {
+        let can_continue = !key.is_empty();
+        let hold = if can_continue { self.0.store.upload(key, reservation).await? } else { self.0.store.open_hold() };
+        hold.set_holding(holding);
+        Ok(Upload { node: self.clone(), hold, can_continue })
     }
 
     pub async fn end_upload(&self, key: &[u8]) -> Result<()> {
@@ -104,44 +80,39 @@ impl EmbeddedNode {
 impl Upload {
     /// Returns when the blocks are on disk.
     pub async fn put(&self, blocks: Blocks) -> Result<PutReport> {
-        self.node.put_under(&self.temp_pin, blocks).await
+        self.node.put_under(&self.hold, blocks).await
     }
 
-    /// Returns an upload that holds the whole DAGs below these roots, and that cannot be continued.
-    pub async fn with_dags(&self, roots: &[Cid]) -> Result<Upload> {
-        let dags = self.node.single_upload(Holding::Dags);
-        self.node.0.store.hold(&dags.temp_pin, roots).await?;
-        Ok(dags)
+    pub fn holding(&self) -> Holding {
+        self.hold.holding()
     }
 
-    /// Returns the roots of what this upload holds, in the form of the `known` CIDs if they are among them.
-    pub async fn tops(&self, known: &[Cid]) -> Result<Vec<Cid>> {
-        Ok(self.node.0.store.tops(&self.temp_pin, known, MAX_UPLOAD_ROOTS as u32).await?)
+    /// Returns the roots of what this upload holds.
+    pub async fn tops(&self) -> Result<Vec<Cid>> {
+        Ok(self.node.0.store.tops(self.hold.id()).await?)
     }
 
-    /// Says that no pin will follow.
-    pub fn set_unpinned(&self) {
-        self.temp_pin.set_unpinned();
+    /// Saves a hold for the DAGs below `roots`, and returns its ID. An upload that can be continued also keeps its own.
+    pub async fn finish(self, hold: Hold, roots: &[Cid]) -> Result<u64> {
+        let replaced = (!self.can_continue).then_some(self.hold.as_ref());
+        Ok(self.node.0.store.save_hold(hold, roots, replaced).await?)
     }
 
-    /// Keeps the blocks until they are [released](EmbeddedNode::release_unpinned).
-    pub async fn keep(self, upload: Unpinned) -> Result<()> {
-        Ok(self.node.0.store.keep_unpinned(self.temp_pin, upload).await?)
-    }
-
-    /// Lets an upload that cannot be continued hold its blocks until they are pinned, or for an hour.
-    pub fn finish(self) -> Finished {
-        self.node.0.store.finish(&self.temp_pin)
-    }
-
-    /// Returns for each block whether this upload or one of these pins holds it. `holders` are those of the blocks.
-    pub async fn may_skip(&self, cids: &[Cid], holders: &Holders, pins: &HashSet<Cid>) -> Result<Vec<bool>> {
-        let with_links = holders.held_by(pins, Some(&self.temp_pin));
-        if self.temp_pin.holding() == Holding::Dags {
+    /// Returns for each block whether this upload, one of these pins or one of these holds has it. `holders` are those of
+    /// the blocks.
+    pub async fn may_skip(
+        &self,
+        cids: &[Cid],
+        holders: &Holders,
+        pins: &HashSet<Cid>,
+        holds: &[u64],
+    ) -> Result<Vec<bool>> {
+        let with_links = holders.held_by(pins, &[holds, &[self.hold.id()]].concat());
+        if self.hold.holding() == Holding::Dags {
             return Ok(with_links);
         }
         let raw: Vec<Cid> = cids.iter().map(|cid| Cid::new_v1(codec::RAW, *cid.hash())).collect();
-        let without_links = self.node.holders(&raw).await?.held_by(&HashSet::new(), Some(&self.temp_pin));
+        let without_links = self.node.holders(&raw).await?.held_by(&HashSet::new(), &[self.hold.id()]);
         Ok(with_links.into_iter().zip(without_links).map(|(one, other)| one || other).collect())
     }
 
@@ -168,8 +139,8 @@ impl Upload {
                 intact.push(block);
             }
             if !intact.is_empty() && (left.is_empty() || intact_bytes >= VOUCHED_BYTES) {
-                match self.temp_pin.holding() {
-                    Holding::Dags => store.vouch(std::mem::take(&mut intact), &self.temp_pin).await?,
+                match self.hold.holding() {
+                    Holding::Dags => store.vouch(std::mem::take(&mut intact), &self.hold).await?,
                     Holding::OwnBlocks => store.confirm(std::mem::take(&mut intact)).await?.on_disk().await?,
                 }
                 intact_bytes = 0;
@@ -183,7 +154,7 @@ impl Upload {
     pub async fn rely_on(&self, roots: &[Cid], holders: &Holders, pins: &HashSet<Cid>) -> Result<Vec<bool>> {
         let store = &self.node.0.store;
         let presence = store.presence(roots).await?;
-        let mut is_held = holders.held_by(pins, None);
+        let mut is_held = holders.held_by(pins, &[]);
         let mut held = Vec::new();
         for ((root, presence), is_held) in roots.iter().zip(presence).zip(&mut is_held) {
             *is_held &= presence == Presence::Whole && inline_data(root).is_none();
@@ -191,8 +162,8 @@ impl Upload {
                 held.push(*root);
             }
         }
-        if self.temp_pin.holding() == Holding::Dags {
-            store.hold(&self.temp_pin, &held).await?;
+        if self.hold.holding() == Holding::Dags {
+            store.hold(&self.hold, &held).await?;
         }
         Ok(is_held)
     }

@@ -129,7 +129,9 @@ async fn blocks_without_a_pin_keep_nothing_else_and_count_until_they_are_pinned_
     until_collected(&cluster, 3).await;
     assert!(stored::bytes_of_blocks(cluster.peer(0)) >= 2 * MB);
 
-    bob.ok(&format!("ctl uploads rm {}", bob.upload_in("unpinned").await["id"])).await;
+    for upload in bob.uploads().await {
+        bob.ok(&format!("ctl uploads rm {}", upload["id"])).await;
+    }
     until_collected(&cluster, 1).await;
 
     let cid = bob.ok("ctl add -rQ --no-pin box").await.out;

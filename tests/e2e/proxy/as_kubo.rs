@@ -1,4 +1,5 @@
-//! What a peer that stands in for Kubo does differently: it keeps unpinned content, and has Kubo's keys.
+//! What a peer that stands in for Kubo does differently: it has Kubo's keys, and keeps unpinned content. See also
+//! `unpinned.rs`.
 
 use ctl::local::cluster::Ipfs;
 use ctl::local::ports::Ports;
@@ -6,7 +7,7 @@ use pinfold_common::config::Overrides;
 use pinfold_common::program::optional_port::IPFS_PROXY;
 use pinfold_test_http::{Part, Reply, Request};
 use pinfold_test_support::wait::eventually;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster};
+use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use serde_json::json;
 
@@ -19,17 +20,17 @@ pub async fn start(more: Overrides) -> TestCluster {
     start_peers(1, more).await
 }
 
-async fn start_peers(peers: u16, more: Overrides) -> TestCluster {
+pub async fn start_peers(peers: u16, more: Overrides) -> TestCluster {
     let mut settings = ::ctl::local::as_kubo::settings(&Ports::of(0, 0).unwrap());
     settings.retain(|(key, _)| *key != IPFS_PROXY);
     TestCluster::start_with(peers, Ipfs::Embedded { gateways: Vec::new() }, [settings, more].concat()).await
 }
 
-async fn with_tenants() -> TestCluster {
+pub async fn with_tenants() -> TestCluster {
     add_tenants(start(Vec::new()).await).await
 }
 
-async fn add_tenants(cluster: TestCluster) -> TestCluster {
+pub async fn add_tenants(cluster: TestCluster) -> TestCluster {
     ctl(&cluster, 0, &["user", "add", "ann"], "ann-password").await;
     for user in ["bob", "eve"] {
         as_ann(&cluster, 0, &["user", "add", "--role=tenant", user], &format!("{user}-password")).await;
@@ -42,7 +43,7 @@ async fn add_tenants(cluster: TestCluster) -> TestCluster {
 pub struct Rpc<'a>(pub &'a TestCluster, pub &'a str);
 
 impl Rpc<'_> {
-    async fn send(&self, call: &str, parts: &[Part<'_>]) -> Reply {
+    pub async fn send(&self, call: &str, parts: &[Part<'_>]) -> Reply {
         let request = Request::new("POST", &format!("/api/v0/{call}")).header("Authorization", self.1);
         let request = if parts.is_empty() { request } else { request.multipart(parts) };
         request.send(&self.0.port(0, "api.ipfsproxy")).await.unwrap()
@@ -58,7 +59,7 @@ impl Rpc<'_> {
         reply
     }
 
-    async fn add(&self, options: &str, seed: u64, bytes: usize) -> Result<String, String> {
+    pub async fn add(&self, options: &str, seed: u64, bytes: usize) -> Result<String, String> {
         let reply = self.send(&format!("add?{options}"), &[Part::file("f", &content::bytes(seed, bytes))]).await;
         if reply.status != 200 {
             return Err(reply.text());
@@ -69,48 +70,6 @@ impl Rpc<'_> {
     pub async fn has(&self, cid: &str) -> bool {
         self.call(&format!("dag/stat?arg={cid}&offline=true")).await.status == 200
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unpinned_content_yields_only_to_pins_and_to_a_requested_collection() {
-    let limits = vec![("ipfs.embedded.storage_max_bytes", json!(10 * MB)), ("ipfs.embedded.retention", json!("1s"))];
-    let cluster = start(limits).await;
-    let rpc = Rpc(&cluster, ANN);
-    let old = rpc.add("pin=false", 1, 6 * MB).await.unwrap();
-    let new = rpc.add("pin=false", 2, 2 * MB).await.unwrap();
-    cluster.peer(0).kill().await;
-    cluster.peer(0).resume().await;
-    cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
-
-    eventually("the note", || async {
-        cluster.run_ctl(0, &["health"]).await.1.contains("without a pin").then_some(())
-    })
-    .await;
-    rpc.add("pin=false", 3, 4 * MB).await.expect_err("the store is full");
-    assert!(rpc.has(&old).await && rpc.has(&new).await);
-
-    let pinned = rpc.add("", 4, 4 * MB).await.unwrap();
-    rpc.add("", 5, 3 * MB).await.unwrap();
-    rpc.add("", 4, 4 * MB).await.expect("pinned content needs no further space");
-    assert!(!rpc.has(&old).await && rpc.has(&new).await);
-    rpc.ok("repo/gc").await;
-    assert!(!rpc.has(&new).await && rpc.has(&pinned).await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unpinned_content_is_still_served_after_a_rebuild_of_the_index() {
-    let cluster = start(Vec::new()).await;
-    let cid = Rpc(&cluster, ANN).add("pin=false", 1, MB).await.unwrap();
-    let store = cluster.peer(0).folder.join("ipfs");
-    eventually("the list of uploads", || async { store.join("unpinned.jsonl").exists() }).await;
-    cluster.peer(0).kill().await;
-    std::fs::write(store.join("store.db.is-damaged"), "").unwrap();
-    cluster.peer(0).resume().await;
-    eventually("the content", || async {
-        let reply = Request::line(&format!("GET /ipfs/{cid}")).send(&cluster.port(0, "ipfs.gateway")).await;
-        reply.is_ok_and(|reply| reply.body == content::bytes(1, MB))
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -23,6 +23,8 @@ use super::visitor::Visitor;
 use super::{ROOT, Web};
 
 const UPLOADS_DEADLINE: std::time::Duration = std::time::Duration::from_secs(1);
+/// Maximum number of uploads on the page.
+const MAX_UPLOADS: usize = 100;
 
 pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     let mut usage = web.operations.usage(&visitor.user).await?;
@@ -32,8 +34,11 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     let most = usage.users.first().map_or(0, |user| user.charged_bytes).max(own_quota.unwrap_or(0));
     let largest = usage.largest.first().map_or(0, |pin| pin.size_bytes);
     // The rest of the page needs no leader.
-    let uploads = tokio::time::timeout(UPLOADS_DEADLINE, web.operations.unfinished_uploads(&visitor.user)).await;
-    let uploads = uploads.ok().and_then(Result::ok).unwrap_or_default();
+    let uploads = tokio::time::timeout(UPLOADS_DEADLINE, web.operations.list_uploads(&visitor.user, None)).await;
+    let mut uploads = uploads.ok().and_then(Result::ok).unwrap_or_default().reservations;
+    // There may be millions without a pin, and the unfinished ones matter more.
+    uploads.sort_by_key(reservation::is_finished);
+    uploads.truncate(MAX_UPLOADS);
     let markup = html! {
         h1 { (size(usage.content_bytes)) " in " (count(usage.pins, "pin")) }
         p.lead { (size(usage.copy_bytes)) " with all copies. " @if !visitor.is_tenant() { (sentence(&forecast(usage.growth))) } }
@@ -45,7 +50,7 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
             (chart("Users", "With all copies", html! { @for user in &usage.users { (user_row(user, most)) } }))
         }
         @if !uploads.is_empty() {
-            (chart("Unfinished uploads", "Reserved", html! { @for upload in &uploads { (upload_row(visitor, upload)) } }))
+            (chart("Unfinished uploads, and uploads without a pin", "Reserved", html! { @for upload in &uploads { (upload_row(visitor, upload)) } }))
         }
         @if !usage.largest.is_empty() {
             (chart("Largest pins", "Size", html! { @for pin in &usage.largest { (pin_row(pin, largest)) } }))

@@ -56,7 +56,7 @@ pub(super) async fn import<S>(
     params: &AddParams,
     format: CidFormat,
     input: &mut S,
-    upload: &mut Upload<'_>,
+    upload: &mut Upload,
 ) -> Result<Vec<Cid>>
 where
     S: Stream<Item = Result<Input>> + Unpin,
@@ -78,7 +78,7 @@ where
     importer.finish().await
 }
 
-struct Importer<'a, 'u> {
+struct Importer<'a> {
     params: &'a AddParams,
     format: CidFormat,
     /// Files and directories within the current top-level entry.
@@ -88,7 +88,7 @@ struct Importer<'a, 'u> {
     roots: Vec<Cid>,
     /// Memory that is reserved for `tree` and `file`.
     memory: Reservation,
-    upload: &'a mut Upload<'u>,
+    upload: &'a mut Upload,
 }
 
 struct OpenFile {
@@ -126,7 +126,7 @@ async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'sta
     tokio::task::spawn_blocking(work).await.map_err(|error| Error::internal(format!("add: {error}")))
 }
 
-impl Importer<'_, '_> {
+impl Importer<'_> {
     async fn reserve_memory(&mut self) -> Result<()> {
         let file_bytes = self.file.as_ref().map_or(0, |file| file.splitter.memory_bytes() + file.chunk_bytes);
         let roots_bytes = self.roots.capacity() * size_of::<Cid>();

@@ -13,6 +13,8 @@ mod offered;
 mod params;
 mod pinning;
 mod placement;
+mod record;
+mod repeats;
 mod reservation;
 mod silence;
 mod sink;
@@ -29,6 +31,7 @@ use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _};
 use ipfs_unixfs::{Attributes, Block, is_leaf};
 use pinfold_common::model::pin::Pin;
+use pinfold_common::model::reservation::account_of;
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::{Permission, types};
 use tokio::sync::mpsc;
@@ -41,7 +44,7 @@ pub use ipfs_unixfs::LinkLimits;
 pub use memory::{Budget, MemoryLimits, Reservation};
 pub use offered::{Notice, Part};
 pub use params::{AddParams, Format, Placing, Reports, Shape, WithoutRoots};
-pub use reservation::recount_unpinned;
+pub use reservation::{compare_holds, recount_unpinned};
 pub use target::{Allocation, Pinned, Target};
 pub use tree::clean_name;
 
@@ -147,6 +150,13 @@ impl AddContext {
         directory.accounts.users.iter().any(|account| account.name == user && account.quota_bytes.is_some())
     }
 
+    fn account_of(&self, user: &str) -> u64 {
+        match self.accounts.as_ref().and_then(|accounts| accounts.current()) {
+            Some(directory) => account_of(&directory.accounts, user),
+            None => account_of(&types::Accounts::default(), user),
+        }
+    }
+
     pub fn new(cluster: Arc<Cluster>) -> AddContext {
         let own = cluster.own;
         AddContext::with_target(cluster, own)
@@ -171,7 +181,7 @@ impl AddContext {
     }
 }
 
-/// An upload that runs in the background. Dropping this value cancels the upload, and nothing is pinned.
+/// An upload that runs in the background. Dropping this value cancels the upload, unless its input has ended.
 pub struct RunningUpload {
     pub events: mpsc::Receiver<Event>,
     pub budget: Budget,

@@ -63,7 +63,7 @@ pub async fn receive(
                 Some(answers) = answering.next() => {
                     let (wanted, answers) = Result::map_err(answers, internal)?;
                     let _ = notices.send(Notice::Wanted(wanted)).await;
-                    upload.take_answers(answers).await?;
+                    upload.take_answers(answers)?;
                 }
                 part = parts.try_next(), if answering.len() < PARALLEL_OFFERS => match part? {
                     Some(Part::Offer(offer)) => {

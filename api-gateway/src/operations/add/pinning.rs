@@ -12,16 +12,21 @@ use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::PinnedCall;
 
 use super::confirm::wait_until_pinned;
-use super::sink::{self, Receiver};
+use super::sink::{self, ROOTS_PER_REPORT, Receiver, refuse};
 use super::target::{Pinned, Target};
 
 /// Number of roots that are pinned at the same time.
 const PARALLEL_PINS: usize = 32;
-/// Maximum number of roots in one report to a connector.
-const ROOTS_PER_REPORT: usize = 1000;
 
-/// The errors after which it is certain that a root is not pinned, and that the same request would fail again.
-const REFUSALS: [Code; 4] = [Code::OverQuota, Code::Rejected, Code::InvalidArgument, Code::PermissionDenied];
+/// The errors after which it is certain that a root is not pinned.
+pub(super) const REFUSALS: [Code; 6] = [
+    Code::OverQuota,
+    Code::Rejected,
+    Code::InvalidArgument,
+    Code::PermissionDenied,
+    Code::NotEnoughPeers,
+    Code::StorageFull,
+];
 
 pub(super) struct Pinning<'a> {
     pub target: &'a dyn Target,
@@ -76,7 +81,7 @@ impl Pinning<'_> {
         let outcome = self.pin_all(others, last).await;
         let Committed { roots, index, has_failed, is_uncertain } = std::mem::take(&mut *self.committed.lock());
         if has_failed && !is_uncertain {
-            join_all(self.receivers.iter().map(|receiver| self.report_refusal(receiver, &roots, index))).await;
+            refuse(self.target, self.receivers, &roots, index).await;
         }
         outcome
     }
@@ -100,12 +105,12 @@ impl Pinning<'_> {
         let Results { index, failed, mut holders, left_out } = results;
         holders.extend(self.receivers.iter().map(|receiver| receiver.peer));
         let roots: Vec<Vec<u8>> = others.iter().chain([&last]).map(Cid::to_bytes).collect();
-        // A leader with an older release may leave out a receiver. Its lease then protects the blocks until it expires.
-        let lease = |peer: &PeerId| {
+        // A pin may leave out a receiver. Its hold then protects the blocks until it expires.
+        let hold = |peer: &PeerId| {
             let receiver = self.receivers.iter().find(|receiver| receiver.peer == *peer && !left_out.contains(peer));
-            receiver.map_or(0, |receiver| receiver.lease)
+            receiver.map_or(0, |receiver| receiver.hold)
         };
-        join_all(holders.iter().map(|peer| self.report(*peer, &roots, index, lease(peer)))).await;
+        join_all(holders.iter().map(|peer| self.report(*peer, &roots, index, hold(peer)))).await;
         Ok(Outcome { pin: pinned.pin, index, failed })
     }
 
@@ -142,15 +147,6 @@ impl Pinning<'_> {
             }
         }
         pinned
-    }
-
-    /// Tells a receiver that only these roots are pinned. If that fails, its lease expires.
-    async fn report_refusal(&self, receiver: &Receiver, roots: &[Vec<u8>], index: u64) {
-        let cids = roots.iter().take(ROOTS_PER_REPORT).cloned().collect();
-        let report = PinnedCall { cids, index, lease: receiver.lease, upload: Vec::new(), is_refused: true };
-        if let Err(error) = self.target.report_pinned(receiver.peer, report).await {
-            tracing::debug!(peer = %receiver.peer, %error, "cannot report that an upload is refused");
-        }
     }
 
     /// Pins one root, and returns the receivers that may have lost its blocks. Fails if too few copies are safe.
@@ -193,11 +189,11 @@ impl Pinning<'_> {
         Ok((pinned, failed))
     }
 
-    /// Tells a peer that the roots are pinned. If that fails, its lease expires, and its pins wait for their next attempt.
-    async fn report(&self, peer: PeerId, roots: &[Vec<u8>], index: u64, lease: u64) {
+    /// Tells a peer that the roots are pinned. If that fails, its hold expires, and its pins wait for their next attempt.
+    async fn report(&self, peer: PeerId, roots: &[Vec<u8>], index: u64, hold: u64) {
         for cids in roots.chunks(ROOTS_PER_REPORT) {
             let report =
-                PinnedCall { cids: cids.to_vec(), index, lease, upload: self.upload_key.to_vec(), is_refused: false };
+                PinnedCall { cids: cids.to_vec(), index, hold, upload: self.upload_key.to_vec(), is_refused: false };
             if let Err(error) = self.target.report_pinned(peer, report).await {
                 tracing::debug!(%peer, %error, "cannot report that an upload is pinned");
                 return;

@@ -37,9 +37,11 @@ pub struct Unreserved(Arc<Mutex<HashMap<String, u64>>>);
 pub(super) type Stop = watch::Receiver<Option<Error>>;
 
 pub(super) struct Terms {
-    /// With its owner, description, name and key.
+    /// With its owner, account, description, name and key.
     pub upload: types::Reservation,
     pub has_quota: bool,
+    /// The destinations must keep nothing that the upload has not sent, even without a quota.
+    pub holds_own_blocks: bool,
     /// The maximum number of copies, or -1 for all peers.
     pub copies: i32,
     pub expected_bytes: u64,
@@ -63,8 +65,6 @@ struct Shared {
     target: Arc<dyn Target>,
     terms: Terms,
     attempt: u64,
-    /// Whether all members can store reservations.
-    is_supported: bool,
     progress: Mutex<Progress>,
     stop: watch::Sender<Option<Error>>,
 }
@@ -82,14 +82,8 @@ impl Reservation {
     pub fn new(target: Arc<dyn Target>, all_unreserved: Unreserved, mut terms: Terms) -> Reservation {
         let random = || RandomState::new().hash_one(0) | 1;
         terms.upload.id = id_of_key(&terms.upload.key).unwrap_or_else(random);
-        let shared = Shared {
-            is_supported: target.has_reservations(),
-            target,
-            terms,
-            attempt: random(),
-            progress: Mutex::default(),
-            stop: watch::Sender::new(None),
-        };
+        let shared =
+            Shared { target, terms, attempt: random(), progress: Mutex::default(), stop: watch::Sender::new(None) };
         Reservation { shared: Arc::new(shared), all_unreserved, unreserved_bytes: 0, renewing: None, has_ended: false }
     }
 
@@ -107,9 +101,19 @@ impl Reservation {
 
     /// What the destinations must know. `None` if that is nothing.
     pub fn terms_for_peers(&self) -> Option<UploadTerms> {
-        let Terms { upload, has_quota, .. } = &self.shared.terms;
-        let terms = UploadTerms { reservation: upload.id, payer: has_quota.then(|| upload.owner.clone()) };
-        (self.shared.is_supported && (*has_quota || !upload.key.is_empty())).then_some(terms)
+        let Terms { upload, has_quota, holds_own_blocks, .. } = &self.shared.terms;
+        let terms = UploadTerms {
+            reservation: upload.id,
+            payer: has_quota.then(|| upload.owner.clone()),
+            holds_own_blocks: *holds_own_blocks,
+            account: upload.account,
+        };
+        (*has_quota || *holds_own_blocks || !upload.key.is_empty()).then_some(terms)
+    }
+
+    /// The upload with its owner, account and description.
+    pub fn upload(&self) -> &types::Reservation {
+        &self.shared.terms.upload
     }
 
     /// The fields of a pin request that let the pin replace the reservation.
@@ -131,14 +135,21 @@ impl Reservation {
 
     /// Returns when the upload may have sent this many bytes. Fails if it must stop.
     pub async fn cover(&mut self, bytes: u64) -> Result<()> {
+        self.try_cover(bytes).await.inspect_err(|error| drop(self.shared.stop.send_replace(Some(error.clone()))))
+    }
+
+    /// Counts further bytes like those of a small upload, or takes them back. Returns whether the user may have them.
+    pub fn lend(&mut self, bytes: i64) -> bool {
+        self.set_unreserved(self.unreserved_bytes.saturating_add_signed(bytes)) <= MAX_UNRESERVED_BYTES
+    }
+
+    /// Like [`cover`](Reservation::cover), but the upload can go on after a refusal, with what it had before.
+    pub async fn try_cover(&mut self, bytes: u64) -> Result<()> {
         if let Some(error) = self.shared.stop.borrow().clone() {
             return Err(error);
         }
-        let progress = {
-            let mut progress = self.shared.progress.lock();
-            progress.sent_bytes = bytes;
-            *progress
-        };
+        let progress = *self.shared.progress.lock();
+        self.shared.progress.lock().sent_bytes = bytes;
         let is_covered = if progress.has_asked {
             bytes <= progress.allowed_bytes
         } else {
@@ -148,7 +159,10 @@ impl Reservation {
             return Ok(());
         }
 
-        self.shared.ask(Step::Grow).await?;
+        self.shared
+            .ask(Step::Grow)
+            .await
+            .inspect_err(|_| self.shared.progress.lock().sent_bytes = progress.sent_bytes)?;
         self.set_unreserved(0);
         let shared = self.shared.clone();
         self.renewing.get_or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(shared.renew())));
@@ -165,14 +179,6 @@ impl Reservation {
     pub async fn end(mut self, informed: &[PeerId]) {
         self.leave();
         self.shared.end(informed).await;
-    }
-
-    /// Charges blocks that will stay without a pin, if the peers cannot do that yet.
-    pub async fn charge_unpinned(&mut self) -> Result<()> {
-        if self.shared.is_supported || !self.has_quota() {
-            return Ok(());
-        }
-        self.shared.send(Step::EndUnpinned).await.map(drop)
     }
 
     fn leave(&mut self) {
@@ -193,8 +199,15 @@ impl Drop for Reservation {
     }
 }
 
-/// Makes the peers end the leases of blocks that their users have pinned, without waiting for their regular check.
+/// While a member has 0.5.0, the peers themselves find the uploads that their users have pinned. This makes them look.
 pub async fn recount_unpinned(target: &dyn Target) {
+    if !target.has_records() {
+        compare_holds(target).await;
+    }
+}
+
+/// Makes the peers end what the log has ended, without waiting for their regular check.
+pub async fn compare_holds(target: &dyn Target) {
     let check = UnfinishedUploadCall { upload: Vec::new(), end: true };
     join_all(target.members().into_iter().map(|peer| target.unfinished(peer, check.clone(), PEER_DEADLINE))).await;
 }
@@ -218,7 +231,9 @@ impl Shared {
     /// Fails if the upload must stop.
     async fn ask(&self, step: Step) -> Result<()> {
         let mut reply = self.send(step).await;
-        if reply.as_ref().is_err_and(|error| error.code == Code::OverQuota && error.message.contains(WITHOUT_A_PIN)) {
+        if reply.as_ref().is_err_and(|error| error.code == Code::OverQuota && error.message.contains(WITHOUT_A_PIN))
+            && !self.target.has_records()
+        {
             // The user may have pinned these blocks a moment ago.
             recount_unpinned(self.target.as_ref()).await;
             reply = self.send(step).await;
@@ -228,9 +243,7 @@ impl Shared {
         progress.has_asked = true;
         let error = match reply {
             Ok(ReserveReply { has_ended: false, allowed_bytes }) => {
-                if self.is_supported || step == Step::Grow {
-                    progress.allowed_bytes = allowed_bytes;
-                }
+                progress.allowed_bytes = allowed_bytes;
                 progress.is_known = true;
                 return Ok(());
             }
@@ -252,7 +265,6 @@ impl Shared {
                 return Ok(());
             }
         };
-        self.stop.send_replace(Some(error.clone()));
         Err(error)
     }
 
@@ -263,11 +275,14 @@ impl Shared {
             if !is_known {
                 continue;
             }
-            match self.ask(Step::Renew).await {
-                Ok(()) => {}
-                Err(error) if error.code == Code::Unavailable => return,
+            if let Err(error) = self.ask(Step::Renew).await {
+                let is_ended_by_other = error.code == Code::Unavailable;
+                self.stop.send_replace(Some(error));
                 // The client may be silent, so that the upload does not notice.
-                Err(_) => return self.end(&[]).await,
+                if !is_ended_by_other {
+                    self.end(&[]).await;
+                }
+                return;
             }
         }
     }

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use ipfs_unixfs::Block;
 use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::connector;
+use pinfold_proto::connector::PinnedCall;
 use pinfold_proto::connector::put_blocks::Ending;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -20,7 +22,10 @@ use super::AddContext;
 use super::memory::Budget;
 use super::reservation::Stop;
 use super::silence::Silences;
+use super::target::Target;
 
+/// Maximum number of roots in one report to a connector.
+pub(super) const ROOTS_PER_REPORT: usize = 1000;
 /// Total size of the blocks at which a batch is sent. Larger batches would be slower, because their messages are copied
 /// while they are built. This size plus the maximum size of a block must stay below the message limit of 4 MiB.
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
@@ -39,6 +44,7 @@ const FINISH_DEADLINE: Duration = Duration::from_secs(120);
 /// An upload waits for destinations that it does not need for this time, plus a part of its duration.
 const MIN_PATIENCE: Duration = Duration::from_secs(2);
 const PATIENCE_DIVISOR: u32 = 4;
+const FULL_ADVICE: &str = "; to make room, remove pins (see `ctl usage`), or run `ctl ipfs gc`, which also deletes the kept uploads that `ctl uploads ls` lists";
 
 /// Sends blocks to the destinations. If the sink is dropped before `finish`, no pin refers to the blocks, and the
 /// connectors remove them after a while.
@@ -76,8 +82,11 @@ pub(super) struct Stored {
 pub(super) struct Receiver {
     pub peer: PeerId,
     /// Protects the blocks from garbage collection until they are pinned.
-    pub lease: u64,
-    /// Whether garbage collection may remove the blocks in spite of the lease.
+    pub hold: u64,
+    /// See `PutBlocksReply`.
+    pub parts: Vec<Vec<u8>>,
+    pub cannot_keep: bool,
+    /// Whether garbage collection may remove the blocks in spite of the hold.
     pub is_unprotected: bool,
 }
 
@@ -220,7 +229,7 @@ impl Sink {
 
     /// Sends the remaining blocks and the roots, and waits until all destinations have stored everything or failed.
     /// `last` says how the upload ends.
-    pub async fn finish(mut self, roots: &[Cid], last: connector::PutBlocks) -> Result<Stored> {
+    pub async fn finish(mut self, target: &dyn Target, roots: &[Cid], last: connector::PutBlocks) -> Result<Stored> {
         self.flush().await?;
         // Without roots, the destinations take the last block.
         if roots != self.last.as_slice() {
@@ -234,19 +243,22 @@ impl Sink {
         }
         let sent_blocks = self.sent_blocks;
         let replies = self.with_each(|destination| destination.finish(sent_blocks)).await;
-        // The client must know if it has to send more.
-        let is_incomplete = self.failed.iter().any(|(_, error)| error.code == Code::NotFound);
-        self.check_enough(replies.len())
-            .map_err(|error| if is_incomplete { Error::not_found(error.message) } else { error })?;
-
         let is_checked = replies.iter().any(|(_, reply)| reply.complete == Some(true));
         let dag_bytes = replies.iter().find_map(|(_, reply)| reply.dag_bytes);
         let receiver = |(peer, reply): (PeerId, connector::PutBlocksReply)| Receiver {
             peer,
-            lease: reply.lease,
+            hold: reply.hold,
+            parts: reply.parts,
+            cannot_keep: reply.cannot_keep,
             is_unprotected: reply.unheld,
         };
-        let receivers = replies.into_iter().map(receiver).collect();
+        let receivers: Vec<Receiver> = replies.into_iter().map(receiver).collect();
+        if let Err(error) = self.check_enough(receivers.len()) {
+            refuse(target, &receivers, &[], 0).await;
+            // The client must know if it has to send more.
+            let is_incomplete = self.failed.iter().any(|(_, error)| error.code == Code::NotFound);
+            return Err(if is_incomplete { Error::not_found(error.message) } else { error });
+        }
         Ok(Stored { failed: self.failed, left_behind: self.left_behind, receivers, is_checked, dag_bytes })
     }
 
@@ -259,7 +271,10 @@ impl Sink {
         if remaining >= self.min_destinations {
             return Ok(());
         }
-        let reasons = reasons(&self.failed);
+        let mut reasons = reasons(&self.failed);
+        if reasons.code == Code::StorageFull {
+            reasons.message.push_str(FULL_ADVICE);
+        }
         Err(match remaining {
             // This is the message of IPFS Cluster, which clients compare.
             0 => reasons.context("failed to put block on all destinations"),
@@ -270,6 +285,19 @@ impl Sink {
             }
         })
     }
+}
+
+/// Tells the receivers of an upload that only these roots are pinned, from this log index on.
+pub(super) async fn refuse(target: &dyn Target, receivers: &[Receiver], roots: &[Vec<u8>], index: u64) {
+    let cids: Vec<Vec<u8>> = roots.iter().take(ROOTS_PER_REPORT).cloned().collect();
+    let tell = async |receiver: &Receiver| {
+        let report =
+            PinnedCall { cids: cids.clone(), index, hold: receiver.hold, upload: Vec::new(), is_refused: true };
+        if let Err(error) = target.report_pinned(receiver.peer, report).await {
+            tracing::debug!(peer = %receiver.peer, %error, "cannot report that an upload is refused");
+        }
+    };
+    join_all(receivers.iter().map(tell)).await;
 }
 
 /// Combines the errors of all failed destinations. If all of them have the same code, such as a full disk, the result

@@ -7,7 +7,7 @@ use ipfs_unixfs::Verified;
 use pinfold_common::ids::{peers_from_bytes, peers_to_bytes};
 use pinfold_common::model::peerset::PeerState;
 use pinfold_common::model::pin::{Pin, PinOptions, PinRequest};
-use pinfold_common::model::reservation::FIRST_VERSION;
+use pinfold_common::model::reservation::RECORDS_VERSION;
 use pinfold_common::rpc::channel::{call, explain, traced};
 use pinfold_common::rpc::wire_version::minor;
 use pinfold_common::{Cid, Error, PeerId, Result};
@@ -15,7 +15,7 @@ use pinfold_proto::connector::{
     OfferCall, OfferReply, PinnedCall, PutBlocks, PutBlocksReply, TrackerStatusCall, UnfinishedUploadCall,
     UnfinishedUploadReply,
 };
-use pinfold_proto::consensus::{AllocateCall, PinCall};
+use pinfold_proto::consensus::{AllocateCall, DecideCall, KeepUploadCall, PinCall, decide_call};
 use pinfold_proto::consensus::{Consistency, ReserveCall, ReserveReply, UseLinkCall, UseLinkReply};
 use pinfold_proto::types::PinInfo;
 use tokio::sync::mpsc;
@@ -26,6 +26,9 @@ use crate::cluster::{Cluster, PEER_DEADLINE, READ_DEADLINE, fanout};
 
 /// Timeout for telling a peer about the pins of an upload. It is short, because the upload succeeds anyway.
 const REPORT_DEADLINE: Duration = Duration::from_secs(1);
+/// A report that has failed is repeated this often in the background.
+const LATE_REPORTS: u32 = 60;
+const LATE_REPORT_PAUSE: Duration = Duration::from_secs(2);
 
 /// The peers that will hold an upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,9 +60,13 @@ pub trait Target: Send + Sync + 'static {
         false
     }
 
-    /// Whether all members can store reservations.
-    fn has_reservations(&self) -> bool {
+    /// Whether all members can store the records of uploads without a pin.
+    fn has_records(&self) -> bool {
         false
+    }
+
+    async fn keep(&self, _call: KeepUploadCall, _deadline: Duration) -> Result<()> {
+        Ok(())
     }
 
     async fn reserve(&self, _call: ReserveCall) -> Result<ReserveReply> {
@@ -110,10 +117,15 @@ impl Target for Cluster {
         self.view().peerset.get(&self.own).is_some_and(|own| own.witness)
     }
 
-    fn has_reservations(&self) -> bool {
+    fn has_records(&self) -> bool {
         // A founder that has never started has no version.
-        let is_older = |version: &str| !version.is_empty() && minor(version) < FIRST_VERSION;
+        let is_older = |version: &str| !version.is_empty() && minor(version) < RECORDS_VERSION;
         !self.view().peerset.peers.iter().any(|peer| is_older(&peer.wire_version))
+    }
+
+    async fn keep(&self, request: KeepUploadCall, deadline: Duration) -> Result<()> {
+        let request = DecideCall { call: Some(decide_call::Call::KeepUpload(request)) };
+        call("record the upload", deadline, self.space().decide(traced(request))).await.map(drop)
     }
 
     async fn reserve(&self, request: ReserveCall) -> Result<ReserveReply> {
@@ -135,8 +147,20 @@ impl Target for Cluster {
 
     async fn report_pinned(&self, peer: PeerId, report: PinnedCall) -> Result<()> {
         let mut blocks = self.blocks(&self.member(&peer)?);
-        call("report the pins of an upload", REPORT_DEADLINE, blocks.pinned(traced(report))).await?;
-        Ok(())
+        const WHAT: &str = "report the pins of an upload";
+        let reported = call(WHAT, REPORT_DEADLINE, blocks.pinned(traced(report.clone()))).await;
+        if reported.is_err() && report.hold != 0 {
+            // Otherwise, the peer serves the content for an hour, even if it is refused or unpinned.
+            tokio::spawn(async move {
+                for _ in 0..LATE_REPORTS {
+                    if call(WHAT, PEER_DEADLINE, blocks.pinned(report.clone())).await.is_ok() {
+                        return;
+                    }
+                    tokio::time::sleep(LATE_REPORT_PAUSE).await;
+                }
+            });
+        }
+        reported.map(drop)
     }
 
     async fn allocate(&self, options: &PinOptions, user_allocations: &[PeerId], size_bytes: u64) -> Result<Allocation> {

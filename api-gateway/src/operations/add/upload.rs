@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pinfold_common::model::names::{holding_name, payer};
 use pinfold_common::model::requests::Requests;
+use pinfold_common::model::reservation::hash_of_dags;
 use pinfold_proto::connector::{PutBlocks, UploadTerms};
 
 use ipfs_unixfs::{Block, Node, Verified, is_identity};
@@ -16,12 +17,15 @@ use pinfold_proto::connector::put_blocks::Ending;
 
 use pinfold_proto::types;
 use tokio::sync::mpsc;
+use tracing::Instrument as _;
 
 use super::measure::Size;
 use super::memory::Budget;
 use super::pinning::Pinning;
 use super::placement::Earlier;
 use super::placement::{Placement, place};
+use super::record;
+use super::repeats::Repeats;
 use super::reservation::{Reservation, Terms};
 use super::sink::{Sink, Stored};
 use super::{AddContext, AddParams, CarStats, Change, Done, Event, Format};
@@ -59,9 +63,9 @@ pub(super) struct Answers {
     pub slow: Vec<PeerId>,
 }
 
-pub(super) struct Upload<'a> {
-    context: &'a AddContext,
-    params: &'a AddParams,
+pub(super) struct Upload {
+    context: AddContext,
+    params: AddParams,
     output: mpsc::Sender<Event>,
     /// The latest event, which has not been sent. Clients assume that the last event names the root, even if an error
     /// follows. The last event must therefore not be sent before the root is pinned.
@@ -75,17 +79,21 @@ pub(super) struct Upload<'a> {
     /// What has been sent, and what the destinations had already.
     size: Size,
     skipped_bytes: u64,
+    blocks: u64,
+    /// Of the CIDs that have been sent.
+    digest: ring::digest::Context,
+    repeats: Repeats,
     /// `None` before the first block, and after the end.
     reservation: Option<Reservation>,
     /// The names of the top-level entries.
     names: HashMap<Cid, String>,
 }
 
-impl<'a> Upload<'a> {
-    pub fn new(context: &'a AddContext, params: &'a AddParams, output: mpsc::Sender<Event>) -> Upload<'a> {
+impl Upload {
+    pub fn new(context: &AddContext, params: &AddParams, output: mpsc::Sender<Event>) -> Upload {
         Upload {
-            context,
-            params,
+            context: context.clone(),
+            params: params.clone(),
             output,
             pending_event: None,
             open: None,
@@ -94,12 +102,15 @@ impl<'a> Upload<'a> {
 
             size: Size::default(),
             skipped_bytes: 0,
+            blocks: 0,
+            digest: ring::digest::Context::new(&ring::digest::SHA256),
+            repeats: Repeats::default(),
             reservation: None,
             names: HashMap::new(),
         }
     }
 
-    pub fn budget(&self) -> &'a Budget {
+    pub fn budget(&self) -> &Budget {
         &self.context.budget
     }
 
@@ -110,9 +121,18 @@ impl<'a> Upload<'a> {
         if self.open.is_none() {
             self.open().await?;
         }
+        let before = self.size.bytes;
         self.size.add(&block);
-        if let Some(reservation) = &mut self.reservation {
-            reservation.cover(self.size.bytes).await?;
+        self.blocks += 1;
+        self.digest.update(&block.cid.to_bytes());
+        match &mut self.reservation {
+            // An upload that can be continued has skipped what its user has.
+            Some(reservation) if reservation.has_quota() && self.key.is_empty() => {
+                let target = self.context.target.as_ref();
+                self.repeats.cover(target, reservation, block.cid, self.size.bytes - before).await?;
+            }
+            Some(reservation) => reservation.cover(self.size.bytes).await?,
+            None => {}
         }
         match &mut self.open {
             Some((_, sink)) => sink.put(block).await,
@@ -126,6 +146,7 @@ impl<'a> Upload<'a> {
         let names = [&self.params.description, &self.params.pin.name];
         let upload = types::Reservation {
             owner: payer(owner).to_owned(),
+            account: self.context.account_of(payer(owner)),
             name: holding_name(owner).unwrap_or_default().to_owned(),
             description: names.into_iter().find(|name| !name.is_empty()).cloned().unwrap_or_default(),
             key: self.key.clone(),
@@ -141,7 +162,17 @@ impl<'a> Upload<'a> {
         keeping.retain(|peer| !placement.destinations.contains(peer));
         keeping.extend(&placement.destinations);
         let has_quota = self.context.has_quota(&upload.owner);
-        Terms { upload, has_quota, copies, expected_bytes: self.params.placing.expected_bytes, keeping, is_continued }
+        // A CAR file gets no pin if it lacks roots or blocks.
+        let holds_own_blocks = self.params.keeps_unpinned && (self.no_pin || self.params.format == Format::Car);
+        Terms {
+            upload,
+            has_quota,
+            holds_own_blocks,
+            copies,
+            expected_bytes: self.params.placing.expected_bytes,
+            keeping,
+            is_continued,
+        }
     }
 
     /// What the destinations must know with each offer.
@@ -180,7 +211,7 @@ impl<'a> Upload<'a> {
 
     /// Chooses the destinations, and connects to them.
     pub async fn open(&mut self) -> Result<Opened> {
-        let (placement, earlier) = place(self.context, self.params).await?;
+        let (placement, earlier) = place(&self.context, &self.params).await?;
         let payer = payer(self.owner().map_or("", |owner| &owner.user));
         // Blocks without a pin are charged and protected only if they are sent, so none may be skipped.
         let sends_everything = self.no_pin && self.context.has_quota(payer);
@@ -195,14 +226,10 @@ impl<'a> Upload<'a> {
         }
         let terms = self.terms(&placement, earlier);
         let reservation = Reservation::new(self.context.target.clone(), self.context.unreserved.clone(), terms);
-        let first = PutBlocks {
-            upload: self.key.clone(),
-            terms: reservation.terms_for_peers(),
-            is_unpinned: self.no_pin,
-            ..PutBlocks::default()
-        };
+        let first =
+            PutBlocks { upload: self.key.clone(), terms: reservation.terms_for_peers(), ..PutBlocks::default() };
         let sink = Sink::open(
-            self.context,
+            &self.context,
             &placement.destinations,
             placement.min_destinations(),
             &first,
@@ -222,11 +249,8 @@ impl<'a> Upload<'a> {
         self.open.as_ref().map_or(1, |(placement, _)| placement.min_destinations())
     }
 
-    pub async fn take_answers(&mut self, answers: Answers) -> Result<()> {
+    pub fn take_answers(&mut self, answers: Answers) -> Result<()> {
         self.skipped_bytes += answers.skipped_bytes;
-        if let Some(reservation) = &mut self.reservation {
-            reservation.cover(self.size.bytes).await?;
-        }
         match &mut self.open {
             Some((_, sink)) => sink.leave_out(answers.failed, answers.slow),
             None => Ok(()),
@@ -307,16 +331,18 @@ impl<'a> Upload<'a> {
         self.context.target.read_blocks(cids).await
     }
 
-    /// Stores the content without pinning it. A lease protects the blocks below `tops` for a while.
-    pub async fn keep(self, tops: Vec<Cid>) -> Result<Done> {
-        Upload { no_pin: true, ..self }.finish(tops, Dag::Unknown).await
+    /// Stores the content without pinning it. All its blocks lie below `tops`.
+    pub async fn keep(self, tops: Vec<Cid>, dag: Dag) -> Result<Done> {
+        Upload { no_pin: true, ..self }.finish(tops, dag).await
     }
 
     /// Stores and pins the content, then sends the last event.
     pub async fn finish(mut self, roots: Vec<Cid>, dag: Dag) -> Result<Done> {
         let last = self.pending_event.take();
         let output = self.output.clone();
-        let done = self.store_and_pin(roots, dag).await?;
+        // If the client could cancel this, the peers would hold blocks that nobody has decided about.
+        let ending = tokio::spawn(self.store_and_pin(roots, dag).in_current_span());
+        let done = ending.await.map_err(|error| Error::internal(format!("add: {error}")))??;
         if let Some(last) = last {
             // The upload has succeeded, even if the client has disconnected.
             let _ = output.send_timeout(last, OUTPUT_DEADLINE).await;
@@ -329,10 +355,23 @@ impl<'a> Upload<'a> {
         if let Some(link) = &self.params.link {
             super::link::claim(self.context.target.as_ref(), link, root, others).await?;
         }
-        match self.reservation.as_mut().filter(|_| self.no_pin) {
-            Some(reservation) => reservation.charge_unpinned().await,
-            None => Ok(()),
-        }
+        Ok(())
+    }
+
+    /// The record of an upload without a pin. `None` while a member has 0.5.0.
+    fn record(&self, roots: &[Cid], dag: Dag) -> Option<types::Reservation> {
+        let reservation = self.reservation.as_ref().filter(|_| self.no_pin && self.context.target.has_records())?;
+        let key =
+            if dag == Dag::Unknown { self.digest.clone().finish().as_ref().to_vec() } else { hash_of_dags(roots) };
+        let keeps_only_own = dag == Dag::Complete || reservation.has_quota() || self.params.keeps_unpinned;
+        let content = types::Reservation {
+            key,
+            size_bytes: self.size.bytes + self.skipped_bytes,
+            is_closed: dag == Dag::Complete,
+            is_single_block: self.blocks == 1 && keeps_only_own,
+            ..types::Reservation::default()
+        };
+        Some(record::new(reservation, content, roots, self.params.keeps_unpinned))
     }
 
     /// Waits until the destinations have stored the blocks on disk, and pins the roots.
@@ -362,15 +401,27 @@ impl<'a> Upload<'a> {
             Dag::ToBeChecked => Ending::Check,
         };
         let user = requester.as_ref().map_or("", |owner| payer(&owner.user));
-        let kept_for = (self.no_pin && self.params.keeps_unpinned).then(|| user.to_owned());
-        let last = PutBlocks { ending: ending.into(), is_unpinned: self.no_pin, kept_for, ..PutBlocks::default() };
-        let stored = sink.finish(&[&roots[..], &[root]].concat(), last).await;
+        let all_roots = [&roots[..], &[root]].concat();
+        let record = self.record(&all_roots, dag);
+        let last = PutBlocks {
+            ending: ending.into(),
+            is_unpinned: self.no_pin,
+            kept_for: (self.no_pin && self.params.keeps_unpinned).then(|| user.to_owned()),
+            record: record.clone(),
+            ..PutBlocks::default()
+        };
+        let stored = sink.finish(self.context.target.as_ref(), &all_roots, last).await;
         if stored.as_ref().is_err_and(|error| matches!(error.code, Code::StorageFull | Code::OverQuota)) {
             self.discard().await;
         }
         let Stored { mut failed, left_behind, receivers, is_checked, dag_bytes } = stored?;
         if self.no_pin {
+            let mut recorded = Ok(());
+            if let Some((record, reservation)) = record.zip(self.reservation.as_ref()) {
+                recorded = record::commit(self.context.target.as_ref(), reservation, record, &receivers).await;
+            }
             self.end(&[]).await;
+            recorded?;
             failed.extend(left_behind.into_iter().map(|peer| (peer, Error::unavailable("the peer was too slow"))));
             return Ok(Done {
                 root,

@@ -378,7 +378,7 @@ pub const KEYS: &[Key] = keys! {
     /// turns this on.
     "api.ipfsproxy.wait_for_pins", Bool, "false", Hidden;
     /// Make embedded nodes keep content that is added through the proxy without a pin, until somebody calls `repo/gc`
-    /// or pins need the space. `--as-kubo` turns this on.
+    /// or a pin finds no other room. `--as-kubo` turns this on.
     "api.ipfsproxy.keep_unpinned", Bool, "false", Hidden;
     /// File with the certificate chain in PEM format, relative to the peer's folder. If the file changes, the new
     /// certificate is loaded automatically.

@@ -103,10 +103,10 @@ impl World {
         let upload = types::Reservation { id, owner: user.to_owned(), key: vec![1], ..Default::default() };
         let step = Phase::Pause.into();
         let call = ReserveCall { upload: Some(upload), attempt: 1, sent_bytes, copies: 1, step, ..Default::default() };
+        let books = self.books();
         let context = reserving::Context {
             reservations: &self.view.reservations,
-            quota_bytes: Some(QUOTA),
-            pinned_bytes: self.pinned_bytes(user),
+            charge: books.charge(user),
             storing: PEERS.into(),
             now_seconds: self.now.seconds,
         };

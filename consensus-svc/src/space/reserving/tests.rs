@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::pinset::reservations::cancelled;
+use crate::pinset::reservations::{cancelled, of_user, sum};
 
 const MB: u64 = 1_000_000;
 const ID: u64 = 7;
@@ -22,8 +22,9 @@ impl World {
 
     fn decide(&mut self, id: u64, decide: impl Fn(&Context) -> Result<Decision>) -> Result<ReserveReply> {
         let World { quota_bytes, pinned_bytes, now_seconds, .. } = *self;
-        let Decision { after, reply } =
-            decide(&Context { reservations: &self.all, quota_bytes, pinned_bytes, storing: 3, now_seconds })?;
+        let uploads = of_user(&self.all, "bob").collect();
+        let charge = Charge { user: "bob", quota_bytes, pinned_bytes, uploads, unpinned_bytes: 0 };
+        let Decision { after, reply } = decide(&Context { reservations: &self.all, charge, storing: 3, now_seconds })?;
         let after = after.map(Arc::new);
         self.log_entries += usize::from(after.as_ref() != self.all.get(&id));
         match after {
@@ -122,7 +123,7 @@ fn a_cancelled_upload_stops_and_the_same_command_begins_a_new_one() {
 }
 
 #[test]
-fn blocks_without_a_pin_share_a_reservation_and_give_way_to_pins() {
+fn the_blocks_of_a_peer_with_the_previous_release_share_a_reservation() {
     let mut world = World::with_quota(10);
     let mut allowed = 0;
     for bytes in (1..=6000).map(|blocks| blocks * 1000) {
@@ -134,23 +135,21 @@ fn blocks_without_a_pin_share_a_reservation_and_give_way_to_pins() {
     assert_eq!(world.keep_blocks(12 * MB, true).unwrap_err().code, Code::OverQuota);
     assert_eq!(world.send(&call(Step::Grow, 1, 9 * MB)).unwrap_err().code, Code::OverQuota);
 
-    world.pinned_bytes = 7 * MB;
-    assert_eq!(world.keep_blocks(6 * MB, false).unwrap().allowed_bytes, 3 * MB);
     world.cancel(1);
     assert_eq!(world.keep_blocks(3 * MB, false).unwrap(), ENDED);
     assert!(world.all.is_empty());
 }
 
 #[test]
-fn blocks_without_a_pin_do_not_displace_those_on_another_peer() {
+fn no_answer_makes_a_peer_with_the_previous_release_delete_blocks() {
     let mut world = World::with_quota(20);
     let elsewhere =
         ReserveBlocksCall { user: "bob".to_owned(), peer_id: vec![2], bytes: 6 * MB, grows: true, upload: 0 };
     world.decide(2, |context| blocks(2, String::new(), &elsewhere, context)).unwrap();
     world.keep_blocks(6 * MB, true).unwrap();
 
-    world.pinned_bytes = 15 * MB;
-    assert_ne!(world.keep_blocks(6 * MB, false).unwrap().allowed_bytes, 0);
-    world.pinned_bytes = 20 * MB;
-    assert_eq!(world.keep_blocks(6 * MB, false).unwrap().allowed_bytes, 0);
+    for megabytes in [15, 20, 500] {
+        world.pinned_bytes = megabytes * MB;
+        assert_eq!(world.keep_blocks(6 * MB, false).unwrap().allowed_bytes, 6 * MB);
+    }
 }

@@ -39,6 +39,7 @@ mod snapshot;
 mod tallies;
 #[cfg(test)]
 mod tests;
+mod unpinned;
 mod verify;
 mod writer;
 
@@ -65,6 +66,7 @@ use crate::pinset::census::Census;
 use crate::pinset::names::Names;
 use crate::pinset::reservations::Reservations;
 use crate::pinset::tally::Tallies;
+use crate::pinset::unpinned::Sums;
 use crate::pinset::{Outcome, PeerTable, View};
 pub use bulk_writer::BulkWriter;
 pub use files::{INITIAL as INITIAL_FILE, Replaced, replace};
@@ -165,6 +167,7 @@ struct Shared {
     meta: Mutex<Meta>,
     pin_count: AtomicU64,
     tallies: Mutex<Arc<Tallies>>,
+    unpinned_sums: Mutex<Arc<Sums>>,
     census: Mutex<Arc<Census>>,
     applied: watch::Sender<u64>,
 
@@ -295,7 +298,9 @@ impl State {
         path: PathBuf,
         mode: Mode,
     ) -> Result<State> {
-        let (view, meta) = rows::load_status(&mut connection).await.map_err(|error| error.in_file(&path))?;
+        let (mut view, meta) = rows::load_status(&mut connection).await.map_err(|error| error.in_file(&path))?;
+        view.unpinned_sums =
+            Arc::new(unpinned::load_sums(&mut connection).await.map_err(|error| error.in_file(&path))?);
         let checkpointer = Checkpointer::background(&path, &failure, STATE_WAL_BYTES)?;
         let rows = Rows::open(connection, Arc::new(Statements::new()), checkpointer).await;
         let mut rows = rows.map_err(|error| error.in_file(&path))?;
@@ -315,6 +320,7 @@ impl State {
             meta: Mutex::new(meta.clone()),
             pin_count: AtomicU64::new(view.pin_count),
             tallies: Mutex::new(Arc::new(tallies)),
+            unpinned_sums: Mutex::new(view.unpinned_sums.clone()),
             census: Mutex::new(Arc::new(Census::begin(applied))),
             applied: watch::Sender::new(applied),
 

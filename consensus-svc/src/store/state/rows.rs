@@ -183,6 +183,7 @@ const WRITING: &str = "write the state";
 const BEGIN: &str = "BEGIN IMMEDIATE";
 /// Maximum number of rows in a small statement. Small statements are queued, and sent together with the next statement.
 const MAX_SMALL_ROWS: usize = 8;
+const MAX_PENDING_BYTES: usize = 1024;
 
 /// A row of `allocations` without the pin: whether the peer is a former holder, and the peer's number in `holders`.
 pub type Allocation = (bool, i64);
@@ -284,6 +285,8 @@ pub struct Rows {
     holder_numbers: HashMap<Vec<u8>, i64>,
     next_id: i64,
     pending: PendingStatements,
+    /// Whether the tables of [`super::unpinned`] are known to exist.
+    pub has_upload_tables: bool,
     checkpointer: Checkpointer,
 }
 
@@ -326,6 +329,7 @@ impl Rows {
             holder_numbers,
             next_id,
             pending: PendingStatements::default(),
+            has_upload_tables: false,
             checkpointer,
         })
     }
@@ -364,6 +368,13 @@ impl Rows {
             self.flush().await?;
         }
         self.push(sql, rows, bind)
+    }
+
+    pub async fn flush_if_long(&mut self) -> Result<()> {
+        if self.pending.sql.len() < MAX_PENDING_BYTES {
+            return Ok(());
+        }
+        self.flush().await
     }
 
     /// Appends a statement to the queued ones.

@@ -16,7 +16,7 @@ use super::batching::Batcher;
 use super::ops::{Batch, Op, commands, rows_named_by};
 use super::rows::{self, Allocation, ExistingRow, Mode, PinRow, Rows};
 use super::tallies::Recount;
-use super::{Facts, Generation, Meta, Shared, files, objects, read};
+use super::{Facts, Generation, Meta, Shared, files, objects, read, unpinned};
 use crate::pinset::census::Census;
 use crate::pinset::tally::Tallies;
 use crate::pinset::{self, Dirty, Halt, Outcome, View};
@@ -197,6 +197,7 @@ impl Writer {
         let (cids, keys) = rows_named_by(&commands(records).collect::<Vec<_>>());
         self.rows.load_pins(&mut self.view, &mut loaded, cids).await?;
         self.rows.load_keys(&mut self.view, keys).await?;
+        self.rows.load_unpinned(&mut self.view, commands(records).flat_map(pinset::unpinned::ids_of).collect()).await?;
         let (outcomes, membership) = self.apply_each(records)?;
         let dirty = self.view.take_dirty();
         self.rows.begin().await?;
@@ -353,6 +354,7 @@ impl Writer {
         for id in &dirty.reservations {
             self.rows.put_reservation(*id, &self.view.reservations).await?;
         }
+        self.rows.write_unpinned(&dirty.unpinned, &self.view).await?;
         for change in &dirty.links {
             self.rows.change_links(change).await?;
         }
@@ -378,6 +380,7 @@ impl Writer {
         if has_facts {
             self.shared.facts.send_replace(Arc::new(Facts::of(&self.view)));
         }
+        *self.shared.unpinned_sums.lock() = self.view.unpinned_sums.clone();
         *self.shared.meta.lock() = self.meta.clone();
         self.shared.pin_count.store(self.view.pin_count, Ordering::Release);
         self.shared.recent.advance(dirty.changes, applied);
@@ -408,7 +411,8 @@ impl Writer {
 
         let mut connection = sqlite::open_writer(&path, Purpose::State).await?;
         sqlite::prepare(&mut connection, &path, &rows::SCHEMA).await?;
-        let (view, meta) = rows::load_status(&mut connection).await?;
+        let (mut view, meta) = rows::load_status(&mut connection).await?;
+        view.unpinned_sums = Arc::new(unpinned::load_sums(&mut connection).await?);
         let checkpointer = Checkpointer::background(&path, &shared.failure, STATE_WAL_BYTES)?;
         let mut rows = Rows::open(connection, statements, checkpointer).await?;
         rows.split_whole_removals().await?;
@@ -423,6 +427,7 @@ impl Writer {
         });
         let applied = meta.applied.map_or(0, |id| id.index);
         *shared.census.lock() = Arc::new(Census::begin(applied));
+        *shared.unpinned_sums.lock() = view.unpinned_sums.clone();
         *shared.meta.lock() = meta.clone();
         shared.pin_count.store(view.pin_count, Ordering::Release);
         shared.recent.restart(applied);

@@ -104,6 +104,11 @@ pub struct Item {
 }
 
 impl Item {
+    /// The embedded node itself keeps what such a pin is charged for.
+    pub fn is_over_quota(&self) -> bool {
+        self.reason == Reason::OverQuota
+    }
+
     /// Whether this peer is no holder of a recursive pin, but keeps its root block.
     pub fn keeps_only_root(&self) -> bool {
         self.mode == PinMode::Direct

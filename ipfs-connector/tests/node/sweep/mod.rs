@@ -47,7 +47,7 @@ impl Running {
     async fn start(folder: &TempDir) -> Result<Option<Running>, String> {
         loop {
             let stop = Shutdown::new();
-            let config = EmbeddedConfig { shutdown: stop.clone(), protection: Duration::ZERO, ..config(folder) };
+            let config = EmbeddedConfig { shutdown: stop.clone(), ..config(folder) };
             match EmbeddedNode::open(config, Vec::new()).await {
                 Ok(node) => return Ok(Some(Running { node, stop })),
                 Err(_) if stop.is_triggered() => return Ok(None),

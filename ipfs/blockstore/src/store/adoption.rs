@@ -90,9 +90,6 @@ impl Store {
         while self.link_legacy_pins().await? {
             run.step(0).await;
         }
-        if self.is_rebuilding() {
-            self.restore_unpinned().await?;
-        }
         while self.trace().await? > 0 {
             run.step(0).await;
         }
@@ -268,6 +265,12 @@ impl Store {
                 return Ok(());
             }
         }
+    }
+
+    /// Reads all needed blocks that have not been hashed yet, and learns their links.
+    pub async fn hash_needed(&self) -> Result<()> {
+        while self.trace().await? > 0 {}
+        Ok(())
     }
 
     /// Reads some needed blocks that have not been hashed yet, or whose links are unknown. Returns their number.

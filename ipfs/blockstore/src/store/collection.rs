@@ -118,7 +118,7 @@ impl Store {
                 async move { shared.run("remove blocks", step(&shared, cutoff, rescued, limit, max_bytes)).await };
             match to_the_end(step).await? {
                 Step::Done(collected) => return Ok(collected),
-                Step::Unsettled => while self.trace().await? > 0 {},
+                Step::Unsettled => self.hash_needed().await?,
                 Step::Blocked(cid) => {
                     let cid = cid.map(|cid| cid.to_string()).unwrap_or_default();
                     return refused(format!(

@@ -2,6 +2,8 @@
 
 use pinfold_base::key_set::KeySet;
 use pinfold_base::{Cid, PinMode};
+use serde_json::json;
+use tokio::sync::mpsc;
 
 use super::{Presence, Store};
 use crate::graph::{NODES_PER_BLOCK, Node, list};
@@ -119,6 +121,42 @@ impl Store {
             serde_json::from_str(&links).map_err(|error| sqlx::Error::Decode(error.into()))
         };
         self.shared.run("describe a pin", work).await
+    }
+
+    /// Sends the blocks of a DAG that the store has, with CID version 1, until the receiver is gone. Returns whether it
+    /// lacks none.
+    pub async fn list_below(&self, root: &Cid, found: &mpsc::Sender<Vec<Cid>>) -> Result<bool> {
+        let roots = Node::roots(root, PinMode::Recursive);
+        let roots = roots.iter().map(|root| json!([root.key.for_lookup(), root.codec])).collect::<Vec<_>>();
+        let query =
+            concat!("SELECT ifnull(", block_id!("j.value ->> 0"), ", 0) * 8 + (j.value ->> 1) FROM json_each(?) j");
+        let query = sqlx::query_scalar(query).bind(json!(roots).to_string()).fetch_all(&self.shared.database.readers);
+        let mut pending: Vec<i64> = self.shared.run("list a DAG", query).await?;
+
+        let mut seen = KeySet::new(self.scratch());
+        let mut lacks_none = true;
+        while !pending.is_empty() {
+            let nodes = pending.split_off(pending.len().saturating_sub(PARENTS_AT_ONCE));
+            let query = "SELECT j.value, hash, (SELECT json_group_array(child) FROM links WHERE parent = j.value)
+                FROM json_each(?) j CROSS JOIN blocks b ON b.id = j.value / 8 WHERE size IS NOT NULL";
+            let query = sqlx::query_as(query).bind(list(&nodes)).fetch_all(&self.shared.database.readers);
+            let rows: Vec<(i64, Vec<u8>, String)> = self.shared.run("list a DAG", query).await?;
+            lacks_none &= rows.len() == nodes.len();
+
+            let mut cids = Vec::with_capacity(rows.len());
+            for (node, hash, children) in rows {
+                cids.extend(Node::cid(node, hash));
+                for child in serde_json::from_str::<Vec<i64>>(&children).unwrap_or_default() {
+                    if seen.insert(child).map_err(|error| StoreError::Other(error.message))? {
+                        pending.push(child);
+                    }
+                }
+            }
+            if found.send(cids).await.is_err() {
+                return Ok(false);
+            }
+        }
+        Ok(lacks_none)
     }
 
     /// Whether the DAGs below these roots are whole and held. Waits for pending changes only until they are.

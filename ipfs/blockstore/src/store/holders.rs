@@ -1,11 +1,12 @@
-//! Finds the pins and temporary pins that hold some blocks, by following the links upwards.
+//! Finds the pins and holds that hold some blocks, by following the links upwards.
 
 use std::collections::{HashMap, HashSet};
 
 use pinfold_base::Cid;
 use pinfold_base::ids::cid_from_bytes;
 
-use super::{Store, TempPin};
+use super::Store;
+use super::holds::FIRST_ID;
 use crate::Result;
 use crate::graph::{NODES_PER_BLOCK, Node, list};
 use crate::lookup::{block_id, key_list};
@@ -16,7 +17,7 @@ const MAX_LINKS: usize = 200_000;
 const MAX_LEVELS: usize = 512;
 const NODES_AT_ONCE: usize = 1024;
 
-/// What lies above some blocks. Holders are the positive IDs of pins and temporary pins.
+/// What lies above some blocks. Holders are the positive IDs of pins and holds.
 pub struct Holders {
     /// The nodes of the blocks, as far as they exist.
     nodes: Vec<Option<i64>>,
@@ -33,10 +34,14 @@ impl Holders {
         self.pins.values().copied().collect()
     }
 
-    /// Returns for each block whether one of these pins or the temporary pin holds it.
-    pub fn held_by(&self, pins: &HashSet<Cid>, temp_pin: Option<&TempPin>) -> Vec<bool> {
+    pub fn holds(&self) -> Vec<u64> {
+        self.children.keys().filter(|id| **id <= -FIRST_ID).map(|id| id.unsigned_abs()).collect()
+    }
+
+    /// Returns for each block whether one of these pins or holds keeps it.
+    pub fn held_by(&self, pins: &HashSet<Cid>, holds: &[u64]) -> Vec<bool> {
         let is_pin = |holder| self.pins.get(&holder).is_some_and(|cid| pins.contains(cid));
-        self.reached_from(|holder| is_pin(holder) || temp_pin.is_some_and(|temp_pin| temp_pin.id == holder))
+        self.reached_from(|holder| is_pin(holder) || holds.contains(&holder.cast_unsigned()))
     }
 
     /// Whether something holds one of the blocks through another block.

@@ -9,6 +9,7 @@ mod contents;
 mod damage;
 mod hashing;
 mod holders;
+mod holds;
 mod legacy;
 mod neighbours;
 mod pins;
@@ -17,19 +18,15 @@ mod read;
 mod rebuild;
 mod scrub;
 mod space;
-mod temp_pins;
 #[cfg(test)]
 mod tests;
-mod unpinned;
-mod unpinned_list;
-mod uploads;
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -44,16 +41,13 @@ pub use self::adoption::Adoption;
 pub use self::collection::{Collected, Cutoff, Rescued};
 pub use self::contents::{Contents, QUICK_LINKS};
 pub use self::holders::Holders;
+pub use self::holds::{Hold, Holding, OpenHold, Stage, UnfinishedUpload, UnpinnedSums};
 pub use self::neighbours::Neighbours;
 pub use self::pins::PinRow;
 pub use self::put::Enqueued;
 pub use self::read::{Presence, Reader, Remainder};
 pub use self::scrub::{ScrubState, ScrubStep};
 pub use self::space::Usage;
-pub use self::temp_pins::TempPin;
-pub use self::temp_pins::{Finished, Holding};
-pub use self::unpinned::{KeptUpload, Unpinned, UnpinnedSums};
-pub use self::uploads::ReservedUpload;
 use crate::cache::Cache;
 use crate::database::{self, Database};
 use crate::files::{BLOCKS, BlockFiles, present};
@@ -76,8 +70,6 @@ pub struct Options {
     pub storage_max_bytes: Option<u64>,
     /// Maximum size of the cache. It gets only space that the blocks do not need.
     pub cache_bytes: u64,
-    /// Time for which a finished upload holds its blocks, unless it is pinned before.
-    pub temp_pin_time: Duration,
     /// Triggered if a task of the store panics, or if the index is damaged.
     pub shutdown: Shutdown,
 }
@@ -88,6 +80,7 @@ pub struct Store {
     shared: Arc<Shared>,
     groups: mpsc::Sender<put::Group>,
     pin_changes: mpsc::Sender<pins::Change>,
+    hold_changes: mpsc::Sender<holds::Request>,
     lookups: mpsc::Sender<pins::Lookup>,
     checksums: checksums::Queue,
     _settling: Arc<AbortOnDropHandle<()>>,
@@ -104,13 +97,8 @@ struct Shared {
     merging: Merging,
     totals: Mutex<space::Totals>,
     reclaiming: space::Reclaiming,
-    temp_pins: Arc<Mutex<temp_pins::Table>>,
-    uploads: Mutex<uploads::Uploads>,
-    unpinned: Mutex<UnpinnedSums>,
-    unpinned_turn: tokio::sync::Mutex<()>,
-    /// Number of changes to the uploads without a pin: so far, and when their list was last saved.
-    unpinned_changes: AtomicU64,
-    saved_unpinned_changes: tokio::sync::Mutex<Option<u64>>,
+    open_holds: Arc<holds::OpenHolds>,
+    uploads: Mutex<holds::Uploads>,
     /// Limits the memory of the blocks that are queued or being written.
     queue_space: Arc<Semaphore>,
     /// Signals that a transaction has left changes that are not passed on yet.
@@ -138,6 +126,8 @@ impl Store {
         tokio::spawn(finite("the writer of blocks", put::write_all(shared.clone(), queue), shutdown()));
         let (pin_changes, queue) = mpsc::channel(QUEUED_REQUESTS);
         tokio::spawn(finite("the writer of pins", pins::write_all(shared.clone(), queue), shutdown()));
+        let (hold_changes, queue) = mpsc::channel(QUEUED_REQUESTS);
+        tokio::spawn(finite("the writer of holds", holds::write_all(shared.clone(), queue), shutdown()));
         let (lookups, queue) = mpsc::channel(QUEUED_REQUESTS);
         tokio::spawn(finite("the reader of pins", pins::look_up_all(shared.clone(), queue), shutdown()));
         let (checksums, queue) = mpsc::channel(checksums::MAX_WAITING);
@@ -148,10 +138,12 @@ impl Store {
             shared,
             groups,
             pin_changes,
+            hold_changes,
             lookups,
             checksums,
             _settling: Arc::new(AbortOnDropHandle::new(settling)),
         };
+        store.load_uploads().await?;
         store.replay_journals().await?;
         Ok(store)
     }
@@ -202,8 +194,6 @@ impl Store {
         if !self.is_index_damaged() {
             // If this fails, garbage stays a little longer.
             let _ = self.save_running_time().await;
-            // The next start tries again.
-            let _ = self.save_unpinned_list().await;
         }
         self.shared.database.close().await;
     }
@@ -231,12 +221,8 @@ impl Shared {
             merging: Merging::new(RandomState::new().hash_one(0)),
             totals: Mutex::default(),
             reclaiming: space::Reclaiming::default(),
-            temp_pins: Arc::default(),
+            open_holds: Arc::default(),
             uploads: Mutex::default(),
-            unpinned: Mutex::default(),
-            unpinned_turn: tokio::sync::Mutex::default(),
-            unpinned_changes: AtomicU64::new(0),
-            saved_unpinned_changes: tokio::sync::Mutex::default(),
             queue_space: Arc::new(Semaphore::new(put::QUEUED_BYTES)),
             unsettled: Notify::new(),
             found_damage: Arc::default(),
@@ -251,9 +237,7 @@ impl Shared {
 
     async fn load(&self) -> sqlx::Result<()> {
         let mut connection = self.database.writer.acquire().await?;
-        self.load_temp_pins(&mut connection).await?;
-        self.load_uploads(&mut connection).await?;
-        self.load_unpinned(&mut connection).await?;
+        self.open_holds.load(&mut connection).await?;
         self.load_adoption(&mut connection).await?;
         self.load_totals(&mut connection).await
     }

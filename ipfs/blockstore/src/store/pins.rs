@@ -310,8 +310,6 @@ struct Updates {
     removed: Vec<i64>,
     /// The pins that have other roots than before.
     changed: Vec<i64>,
-    /// The finished pins that have roots.
-    finished: Vec<i64>,
 }
 
 impl Updates {
@@ -340,9 +338,6 @@ impl Updates {
             if old.is_some_and(|(_, old)| old.roots() != roots) {
                 updates.changed.push(id);
             }
-            if row.pinning.is_none() && !roots.is_empty() {
-                updates.finished.push(id);
-            }
             updates.links.extend(roots.into_iter().map(|root| (-id, root)));
         }
         updates
@@ -352,10 +347,6 @@ impl Updates {
         graph::release(connection, &self.changed, Release::Unwanted, &shared.clock).await?;
         let links: Vec<(i64, &Node)> = self.links.iter().map(|(parent, root)| (*parent, root)).collect();
         graph::link(connection, &links).await?;
-
-        shared.pass_to_collections(connection, &self.removed).await?;
-        let ended = [self.finished.as_slice(), self.removed.as_slice()].concat();
-        shared.hand_over(connection, &ended).await?;
 
         graph::release(connection, &self.removed, Release::Unpinned, &shared.clock).await?;
         if !self.removed.is_empty() {

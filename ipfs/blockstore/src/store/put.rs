@@ -14,8 +14,7 @@ use serde_json::json;
 use sqlx::{QueryBuilder, Sqlite, SqliteConnection};
 use tokio::sync::{mpsc, oneshot};
 
-use super::temp_pins::Holding;
-use super::{Shared, Store, TempPin, closed, consistency};
+use super::{Holding, OpenHold, Shared, Store, closed, consistency};
 use crate::clock::now;
 use crate::files::{BlockFiles, LargeBlock, MAX_SMALL_BYTES, StagedFile};
 use crate::graph::{self, NODES_PER_BLOCK, Node, for_list, list};
@@ -39,13 +38,13 @@ const FEW_ROWS: usize = 16;
 /// Where blocks come from.
 #[derive(Clone, Debug)]
 pub(super) enum Origin {
-    Upload(Arc<TempPin>),
+    Upload(Arc<OpenHold>),
     /// A pin needs them already.
     Fetched,
     /// They have just been read from this store.
     Disk,
     /// The same, for an upload.
-    Vouched(Arc<TempPin>),
+    Vouched(Arc<OpenHold>),
     /// They were found on the disk outside of the index, and count as garbage since this time until a pin needs them.
     Adopted(i64),
 }
@@ -92,13 +91,18 @@ impl Enqueued {
 
 impl Store {
     /// Queues blocks, and returns as soon as the queue has space for them. They replace damaged copies. Without a
-    /// temporary pin, they are garbage unless a pin leads to them.
-    pub async fn enqueue(&self, blocks: Vec<Verified>, temp_pin: Option<&Arc<TempPin>>) -> Result<Enqueued> {
-        let origin = match temp_pin {
-            Some(temp_pin) => Origin::Upload(temp_pin.clone()),
+    /// hold, they are garbage unless a pin leads to them.
+    pub async fn enqueue(&self, blocks: Vec<Verified>, hold: Option<&Arc<OpenHold>>) -> Result<Enqueued> {
+        let origin = match hold {
+            Some(hold) => Origin::Upload(hold.clone()),
             None => Origin::Fetched,
         };
         self.enqueue_from(blocks, origin).await
+    }
+
+    /// Adds blocks to a hold that were just read from the store and found intact.
+    pub async fn vouch(&self, blocks: Vec<Verified>, hold: &Arc<OpenHold>) -> Result<()> {
+        self.enqueue_from(blocks, Origin::Vouched(hold.clone())).await?.on_disk().await
     }
 
     /// Records that blocks which were just read from the store are intact, and what they link to.
@@ -111,15 +115,12 @@ impl Store {
         let space = self.shared.queue_space.clone().acquire_many_owned(bytes.min(QUEUED_BYTES) as u32);
         let reservation = space.await.map_err(|_| closed())?;
         let is_new = origin.is_new();
-        let mut claim = None;
         if is_new {
             self.make_cache_yield().await;
             if self.shared.is_out_of_space() {
                 self.tidy_uploads().await?;
             }
-            let is_for_pin = !matches!(&origin, Origin::Upload(temp_pin) if temp_pin.is_unpinned());
-            claim = self.claim(&blocks, is_for_pin).await?;
-            self.shared.wait_for_space(claim.as_ref()).await;
+            self.shared.wait_for_space().await;
         }
 
         let store = self.clone();
@@ -143,8 +144,8 @@ impl Store {
                 Ok(arrivals) => store.write_in_groups(arrivals, &origin).await,
                 Err(error) => Err(error),
             };
-            // When the caller hears of a failure, the temporary pin must not be in use any more.
-            drop((origin, claim, reservation));
+            // When the caller hears of a failure, the hold must not be in use any more.
+            drop((origin, reservation));
             let _ = answer.send(stored);
         });
         Ok(Enqueued(answered))
@@ -393,7 +394,7 @@ async fn write_small<'a>(
     Ok(ids)
 }
 
-/// Returns the nodes that each temporary pin gets. With [`Holding::OwnBlocks`], it gets a block without its links unless it
+/// Returns the nodes that each hold gets. With [`Holding::OwnBlocks`], it gets a block without its links unless it
 /// holds all children with theirs. `children` are the IDs of the children of all arrivals, in their order.
 async fn nodes_to_hold(
     connection: &mut SqliteConnection,
@@ -402,15 +403,15 @@ async fn nodes_to_hold(
     mut children: &[i64],
 ) -> sqlx::Result<HashMap<i64, Vec<i64>>> {
     let all_children = children;
-    // The temporary pin under which each node has last arrived. It is read only if it is needed.
+    // The hold under which each node has last arrived. It is read only if it is needed.
     let mut arrived_under: Option<HashMap<i64, i64>> = None;
     let mut held = HashMap::<i64, Vec<i64>>::new();
     let mut unlinked = Vec::new();
     for ((arrival, origin), &id) in arrivals.iter().zip(ids) {
         let own_children;
         (own_children, children) = children.split_at(arrival.children.as_ref().map_or(0, Vec::len));
-        let (Origin::Upload(temp_pin) | Origin::Vouched(temp_pin)) = origin else { continue };
-        if temp_pin.holding() == Holding::OwnBlocks {
+        let (Origin::Upload(hold) | Origin::Vouched(hold)) = origin else { continue };
+        if hold.holding() == Holding::OwnBlocks {
             if arrived_under.is_none() {
                 let query =
                     "SELECT n.id, lease FROM json_each(?) j CROSS JOIN nodes n ON n.id = j.value WHERE lease NOT NULL";
@@ -418,24 +419,24 @@ async fn nodes_to_hold(
                 arrived_under = Some(rows.into_iter().collect());
             }
             let arrived_under = arrived_under.get_or_insert_default();
-            if own_children.iter().any(|child| arrived_under.get(child) != Some(&temp_pin.id)) {
-                unlinked.push((temp_pin.id, arrival.node.without_links()));
+            if own_children.iter().any(|child| arrived_under.get(child) != Some(&hold.id)) {
+                unlinked.push((hold.id, arrival.node.without_links()));
                 continue;
             }
-            arrived_under.insert(id, temp_pin.id);
+            arrived_under.insert(id, hold.id);
         }
-        held.entry(temp_pin.id).or_default().push(id);
+        held.entry(hold.id).or_default().push(id);
     }
 
     let nodes: Vec<&Node> = unlinked.iter().map(|(_, node)| node).collect();
-    for ((temp_pin, _), id) in unlinked.iter().zip(graph::node_ids(connection, &nodes).await?) {
-        held.entry(*temp_pin).or_default().push(id);
+    for ((hold, _), id) in unlinked.iter().zip(graph::node_ids(connection, &nodes).await?) {
+        held.entry(*hold).or_default().push(id);
     }
     Ok(held)
 }
 
-/// Links the nodes to their children, and the temporary pins to those nodes that are not below another one of the same
-/// temporary pin.
+/// Links the nodes to their children, and the holds to those nodes that are not below another one of the same
+/// hold.
 async fn write_links(
     connection: &mut SqliteConnection,
     arrivals: &[(&Arrival, &Origin)],
@@ -455,16 +456,16 @@ async fn write_links(
         for_list(connection, mark, &list(&invalid)).await?;
     }
 
-    let hold = "UPDATE nodes SET lease = ? WHERE id IN (SELECT value FROM json_each(?));
+    let statements = "UPDATE nodes SET lease = ? WHERE id IN (SELECT value FROM json_each(?));
         WITH holder (id) AS (SELECT ?) INSERT OR IGNORE INTO links SELECT -holder.id, j.value FROM holder, json_each(?) j
             WHERE NOT EXISTS (SELECT 1 FROM links l CROSS JOIN nodes n ON n.id = l.parent
                 WHERE l.child = j.value AND n.lease = holder.id);
         DELETE FROM links WHERE parent = -?
             AND child IN (SELECT l.child FROM json_each(?) j CROSS JOIN links l ON l.parent = j.value)";
-    for (temp_pin, ids) in nodes_to_hold(connection, arrivals, ids, &children).await? {
+    for (hold, ids) in nodes_to_hold(connection, arrivals, ids, &children).await? {
         let ids = list(&ids);
-        let hold = (0..3).fold(sqlx::query(hold), |statements, _| statements.bind(temp_pin).bind(&ids));
-        hold.execute(&mut *connection).await?;
+        let bound = (0..3).fold(sqlx::query(statements), |query, _| query.bind(hold).bind(&ids));
+        bound.execute(&mut *connection).await?;
     }
     Ok(())
 }

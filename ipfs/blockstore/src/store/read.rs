@@ -155,7 +155,7 @@ impl Store {
         self.shared.run("look up a block", work).await
     }
 
-    /// Says for each block whether a pin or a temporary pin needs it, and if so, its size unless it is absent or
+    /// Says for each block whether a pin or a hold needs it, and if so, its size unless it is absent or
     /// damaged. This does not read the blocks.
     pub async fn needed(&self, cids: &[Cid]) -> Result<Vec<(bool, Option<u64>)>> {
         let query = concat!(

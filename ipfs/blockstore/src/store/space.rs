@@ -1,19 +1,14 @@
 //! How much the store holds, and how much more fits.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ipfs_unixfs::Verified;
-use parking_lot::Mutex;
-use pinfold_base::Cid;
 use pinfold_base::disk::Disk;
 use sqlx::SqliteConnection;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::{Presence, Shared, Store, put};
-use crate::Result;
+use super::{Shared, Store, put};
 
 /// Without a configured limit, the store may use this percentage of the space that other files leave on its disk.
 const DISK_SHARE_PERCENT: u64 = 90;
@@ -22,8 +17,6 @@ const HEADROOM_PERCENT: u64 = 5;
 /// Maximum time for which new blocks wait until a collection has freed space for them.
 const RECLAIM_DEADLINE: Duration = Duration::from_secs(20);
 const RECLAIM_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// An upload without a pin that has sent blocks within this time may be about to fail, and to give back its space.
-const UNPINNED_ACTIVITY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
@@ -50,31 +43,6 @@ pub(super) struct Reclaiming {
     is_needed: Notify,
     /// The space that waiting blocks need.
     wanted_bytes: AtomicU64,
-    /// Whether blocks of a pin have been waiting since [`Store::lack_of_pins`] was last called.
-    has_waiting_pin: AtomicBool,
-    /// The sum of all claims, and of those that still wait. The others may count as used space already.
-    claimed_bytes: Arc<AtomicU64>,
-    waiting_bytes: Arc<AtomicU64>,
-    unpinned_at: Mutex<Option<Instant>>,
-}
-
-/// The space that queued blocks of a pin may take from the uploads without a pin.
-pub(super) struct Claim {
-    sum: Arc<AtomicU64>,
-    bytes: u64,
-}
-
-impl Claim {
-    fn new(sum: &Arc<AtomicU64>, bytes: u64) -> Claim {
-        sum.fetch_add(bytes, Ordering::Relaxed);
-        Claim { sum: sum.clone(), bytes }
-    }
-}
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        self.sum.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,9 +51,9 @@ pub struct Usage {
     /// Total size of all blocks.
     pub bytes: u64,
     pub max_bytes: u64,
-    /// The part of `bytes` that no pin and no temporary pin needs.
+    /// The part of `bytes` that no pin and no hold needs.
     pub garbage_bytes: u64,
-    /// The garbage and the uploads without a pin, if they go by themselves when pins need their space.
+    /// The garbage, if it goes by itself when its space is needed.
     pub reclaimable_bytes: u64,
     /// `None` if the file system cannot be queried. The cache counts as free space.
     pub disk: Option<Disk>,
@@ -121,30 +89,12 @@ impl Store {
         self.shared.shortage(&self.usage())
     }
 
-    /// The space that waiting blocks of pins would lack even if all garbage were gone.
-    pub fn lack_of_pins(&self) -> u64 {
-        if !self.shared.reclaiming.has_waiting_pin.swap(false, Ordering::Relaxed) {
-            return 0;
-        }
+    /// The space that new blocks of this size would lack even if all garbage were gone. `None` if garbage does not go by
+    /// itself now.
+    pub fn lack(&self, bytes: u64) -> Option<u64> {
         let usage = self.usage();
-        let waiting_bytes = self.shared.reclaiming.waiting_bytes.load(Ordering::Relaxed);
-        waiting_bytes.saturating_sub(usage.free_bytes().saturating_add(usage.garbage_bytes))
-    }
-
-    /// `None` if the blocks displace nothing. Those that the store has already need no space.
-    pub(super) async fn claim(&self, blocks: &[Verified], is_for_pin: bool) -> Result<Option<Claim>> {
-        let reclaiming = &self.shared.reclaiming;
-        if !is_for_pin {
-            *reclaiming.unpinned_at.lock() = Some(Instant::now());
-            return Ok(None);
-        }
-        if !self.shared.has_unpinned() || self.usage().free_bytes() > 2 * put::QUEUED_BYTES as u64 {
-            return Ok(None);
-        }
-        let cids: Vec<Cid> = blocks.iter().map(|block| *block.cid()).collect();
-        let absent = blocks.iter().zip(self.presence(&cids).await?).filter(|(_, found)| *found == Presence::Absent);
-        let bytes = absent.map(|(block, _)| block.data().len() as u64).sum();
-        Ok((bytes > 0).then(|| Claim::new(&reclaiming.claimed_bytes, bytes)))
+        let is_reclaiming = self.shared.reclaiming.is_enabled.load(Ordering::Relaxed);
+        is_reclaiming.then(|| bytes.saturating_sub(usage.free_bytes().saturating_add(usage.garbage_bytes)))
     }
 }
 
@@ -167,8 +117,7 @@ impl Shared {
         });
 
         let garbage_bytes = if adoption.is_some() { 0 } else { totals.garbage_bytes };
-        let dispensable = (garbage_bytes + self.unpinned.lock().own_bytes()).min(bytes);
-        let reclaimable_bytes = if self.reclaiming.is_enabled.load(Ordering::Relaxed) { dispensable } else { 0 };
+        let reclaimable_bytes = if self.reclaiming.is_enabled.load(Ordering::Relaxed) { garbage_bytes } else { 0 };
         Usage { blocks, bytes, max_bytes, garbage_bytes, reclaimable_bytes, disk }
     }
 
@@ -196,22 +145,15 @@ impl Shared {
     }
 
     /// Waits until the queued blocks fit, as long as a collection can free space for them.
-    pub(super) async fn wait_for_space(&self, claim: Option<&Claim>) {
+    pub(super) async fn wait_for_space(&self) {
         let began = Instant::now();
-        let _waiting = claim.map(|claim| Claim::new(&self.reclaiming.waiting_bytes, claim.bytes));
         loop {
             let queued = self.queued_bytes();
-            let claimed = claim.map_or(0, |claim| claim.sum.load(Ordering::Relaxed));
             let usage = self.usage();
             let is_enabled = self.reclaiming.is_enabled.load(Ordering::Relaxed);
-            let displaces = usage.free_bytes() < claimed && self.has_unpinned();
-            let can_reclaim = is_enabled && (usage.garbage_bytes > 0 || displaces);
+            let can_reclaim = is_enabled && usage.garbage_bytes > 0;
             let has_to_wait = can_reclaim && usage.free_bytes() < queued && began.elapsed() < RECLAIM_DEADLINE;
             self.reclaiming.wanted_bytes.store(if has_to_wait { queued } else { 0 }, Ordering::Relaxed);
-
-            let may_get_space = began.elapsed() < RECLAIM_DEADLINE / 4
-                && self.reclaiming.unpinned_at.lock().is_some_and(|at| at.elapsed() < UNPINNED_ACTIVITY);
-            self.reclaiming.has_waiting_pin.fetch_or(displaces && !may_get_space, Ordering::Relaxed);
             if can_reclaim && self.shortage(&usage) > 0 {
                 self.reclaiming.is_needed.notify_one();
             }

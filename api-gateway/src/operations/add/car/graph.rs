@@ -76,6 +76,11 @@ impl Graph {
         key
     }
 
+    /// Whether every linked block has arrived.
+    pub fn is_closed(&self) -> bool {
+        self.missing.is_empty()
+    }
+
     pub fn memory_bytes(&self) -> usize {
         let cids = self.missing.len() + self.tops.len();
         self.present.len() * PRESENT_BYTES + self.link_count * size_of::<Key>() + cids * CID_BYTES

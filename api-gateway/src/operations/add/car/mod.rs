@@ -22,7 +22,7 @@ const READ_BLOCKS: usize = 8;
 /// Approximate memory of a root.
 const ROOT_BYTES: usize = 320;
 
-pub(super) async fn import<S>(params: &AddParams, input: &mut S, upload: Upload<'_>) -> Result<Done>
+pub(super) async fn import<S>(params: &AddParams, input: &mut S, upload: Upload) -> Result<Done>
 where
     S: Stream<Item = Result<Input>> + Unpin,
 {
@@ -52,8 +52,8 @@ where
     Ok(Done { car, ..import.finish(params).await? })
 }
 
-struct Import<'a> {
-    upload: Upload<'a>,
+struct Import {
+    upload: Upload,
     memory: Reservation,
     graph: Graph,
     files: Vec<CarFile>,
@@ -74,7 +74,7 @@ struct CarFile {
     bytes: u64,
 }
 
-impl Import<'_> {
+impl Import {
     async fn read_file<S>(&mut self, name: String, input: &mut S) -> Result<()>
     where
         S: Stream<Item = Result<Input>> + Unpin,
@@ -184,7 +184,8 @@ impl Import<'_> {
     /// Stores the blocks without pinning anything.
     async fn keep(self) -> Result<Done> {
         let last_root = self.roots.last().map(|(root, _)| *root);
-        let done = self.upload.keep(self.graph.tops()?).await?;
+        let dag = if self.graph.is_closed() { Dag::Complete } else { Dag::Unknown };
+        let done = self.upload.keep(self.graph.tops()?, dag).await?;
         Ok(Done { root: last_root.unwrap_or(done.root), ..done })
     }
 

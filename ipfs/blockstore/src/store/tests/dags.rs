@@ -57,12 +57,9 @@ async fn removed_content_waits_and_is_hidden_but_failed_uploads_and_purged_conte
         pin(&store, blocks).await;
         store.pin_removed(blocks[0].cid()).await.unwrap();
     }
-    let temp_pins = [store.temp_pin(), store.temp_pin()];
-    for (blocks, temp_pin) in [&unpinned, &failed].into_iter().zip(&temp_pins) {
-        store.enqueue(blocks.clone(), Some(temp_pin)).await.unwrap().on_disk().await.unwrap();
-    }
-    store.finish(&temp_pins[0]);
-    drop(temp_pins);
+    let expired = upload(&store, &unpinned, Stage::Recorded).await;
+    store.end_holds(&[expired], Release::Expired).await.unwrap();
+    put(&store, &failed, &store.open_hold()).await;
     assert_eq!(collect(&store, Cutoff::Age(3600)).await, failed.len());
     store.purge(&[*purged[0].cid()], &[]).await.unwrap();
     assert_eq!(collect(&store, Cutoff::Purged).await, purged.len());
@@ -143,17 +140,15 @@ async fn a_collection_takes_no_upload_that_has_finished_since_it_began() {
     let (again, expired, removed) = (tree(0, 2), tree(10, 3), tree(20, 4));
     pin(&store, &again).await;
     pin(&store, &removed).await;
-    let collection = store.temp_pin_for_collection();
+    let mut holds = Vec::new();
     for blocks in [&again, &expired] {
-        let temp_pin = store.temp_pin();
-        store.enqueue(blocks.clone(), Some(&temp_pin)).await.unwrap().on_disk().await.unwrap();
-        store.finish(&temp_pin);
+        holds.push(upload(&store, blocks, Stage::Waiting).await);
     }
     // These unpins were queued before the uploads.
     store.pin_removed(again[0].cid()).await.unwrap();
     store.pin_removed(removed[0].cid()).await.unwrap();
     assert_eq!(collect(&store, Cutoff::Age(0)).await, removed.len());
-    drop(collection);
+    store.end_holds(&holds, Release::Expired).await.unwrap();
     assert_eq!(collect(&store, Cutoff::Age(3600)).await, 0);
     assert_eq!(collect(&store, Cutoff::Age(0)).await, again.len() + expired.len());
 }

@@ -79,7 +79,7 @@ async fn a_pin_is_finished_at_once_only_if_its_dag_is_whole() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder).await;
     let (whole, partial, garbage) = (tree(0, 3), tree(10, 3), tree(20, 3));
-    let upload = store.temp_pin();
+    let upload = store.open_hold();
     store.enqueue([&whole[..], &partial[..3]].concat(), Some(&upload)).await.unwrap().on_disk().await.unwrap();
     store.enqueue(garbage.clone(), None).await.unwrap().on_disk().await.unwrap();
 

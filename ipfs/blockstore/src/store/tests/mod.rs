@@ -4,13 +4,14 @@ mod caching;
 mod conversion;
 mod dags;
 mod finding;
+mod holds;
 mod model;
 mod rebuild;
-mod unpinned;
 mod uploads;
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipfs_unixfs::{HashFunction, Verified, codec};
@@ -19,20 +20,14 @@ use pinfold_base::worker::Worker;
 use pinfold_base::{Cid, PinMode};
 use tempfile::TempDir;
 
-use super::{Cutoff, Options, Rescued, Store};
-use crate::MAX_SMALL_BYTES;
+use super::{Cutoff, Hold, OpenHold, Options, Rescued, Stage, Store};
 use crate::key::Key;
+use crate::{MAX_SMALL_BYTES, Release};
 
 const LARGE: usize = MAX_SMALL_BYTES + 1;
 
 fn options(folder: &Path) -> Options {
-    Options {
-        folder: folder.to_owned(),
-        storage_max_bytes: Some(1 << 30),
-        cache_bytes: 0,
-        temp_pin_time: Duration::ZERO,
-        shutdown: Shutdown::new(),
-    }
+    Options { folder: folder.to_owned(), storage_max_bytes: Some(1 << 30), cache_bytes: 0, shutdown: Shutdown::new() }
 }
 
 async fn open(folder: &TempDir) -> Store {
@@ -65,8 +60,21 @@ async fn pin(store: &Store, blocks: &[Verified]) {
     assert!(store.pin_done(blocks[0].cid(), PinMode::Recursive).await.unwrap());
 }
 
+async fn put(store: &Store, blocks: &[Verified], hold: &Arc<OpenHold>) {
+    store.enqueue(blocks.to_vec(), Some(hold)).await.unwrap().on_disk().await.unwrap();
+}
+
+/// Stores the blocks under a hold in this stage, and returns its ID.
+async fn upload(store: &Store, blocks: &[Verified], stage: Stage) -> u64 {
+    let open = store.open_hold();
+    put(store, blocks, &open).await;
+    let bytes = blocks.iter().map(|block| block.data().len() as u64).sum();
+    let hold = Hold { stage, bytes, is_kept: true, is_closed: true, ..Hold::default() };
+    store.save_hold(hold, &store.tops(open.id()).await.unwrap(), Some(&open)).await.unwrap()
+}
+
 async fn collect(store: &Store, cutoff: Cutoff) -> usize {
-    store.end_temp_pins().await.unwrap();
+    store.release_dropped().await.unwrap();
     store.collect(cutoff, Rescued::Expire, u32::MAX, u64::MAX).await.unwrap().removed.len()
 }
 

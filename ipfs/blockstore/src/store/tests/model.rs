@@ -1,21 +1,20 @@
 //! Compares the store with a model that follows the links anew for every question.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::store::{Presence, TempPin};
+use crate::store::Presence;
 
 const BLOCKS: usize = 12;
-const TEMP_PINS: usize = 2;
+const HOLDS: usize = 2;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Put { blocks: Vec<usize>, temp_pin: Option<usize> },
-    Hold { root: usize, temp_pin: usize },
-    EndTempPin { temp_pin: usize, is_finished: bool },
+    Put { blocks: Vec<usize>, hold: Option<usize> },
+    Hold { root: usize, hold: usize },
+    EndHold { hold: usize, is_finished: bool },
     Pin { root: usize, is_direct: bool },
     Unpin(usize),
     Collect { limit: u32 },
@@ -26,11 +25,11 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (block, temp_pin) = (|| 0..BLOCKS, || 0..TEMP_PINS);
+    let (block, hold) = (|| 0..BLOCKS, || 0..HOLDS);
     prop_oneof![
-        8 => (prop::collection::vec(block(), 1..8), prop::option::of(temp_pin())).prop_map(|(blocks, temp_pin)| Step::Put { blocks, temp_pin }),
-        1 => (block(), temp_pin()).prop_map(|(root, temp_pin)| Step::Hold { root, temp_pin }),
-        3 => (temp_pin(), any::<bool>()).prop_map(|(temp_pin, is_finished)| Step::EndTempPin { temp_pin, is_finished }),
+        8 => (prop::collection::vec(block(), 1..8), prop::option::of(hold())).prop_map(|(blocks, hold)| Step::Put { blocks, hold }),
+        1 => (block(), hold()).prop_map(|(root, hold)| Step::Hold { root, hold }),
+        3 => (hold(), any::<bool>()).prop_map(|(hold, is_finished)| Step::EndHold { hold, is_finished }),
         4 => (block(), prop::bool::weighted(0.2)).prop_map(|(root, is_direct)| Step::Pin { root, is_direct }),
         4 => block().prop_map(Step::Unpin),
         4 => prop_oneof![Just(1), Just(100)].prop_map(|limit| Step::Collect { limit }),
@@ -50,7 +49,7 @@ struct Model {
     /// The damage that the store has seen.
     reported: BTreeSet<usize>,
     pins: BTreeMap<usize, PinMode>,
-    temp_pinned: [BTreeSet<usize>; TEMP_PINS],
+    held: [BTreeSet<usize>; HOLDS],
 }
 
 impl Model {
@@ -74,8 +73,8 @@ impl Model {
     }
 
     fn garbage(&self) -> BTreeSet<usize> {
-        let temp_pinned = self.temp_pinned.iter().flatten().map(|root| (root, &PinMode::Recursive));
-        let needed = self.pins.iter().chain(temp_pinned).flat_map(|(root, mode)| self.below(*root, *mode));
+        let held = self.held.iter().flatten().map(|root| (root, &PinMode::Recursive));
+        let needed = self.pins.iter().chain(held).flat_map(|(root, mode)| self.below(*root, *mode));
         &self.stored - &needed.collect()
     }
 
@@ -88,7 +87,7 @@ impl Model {
     }
 
     async fn compare(&self, store: &Store) {
-        store.end_temp_pins().await.unwrap();
+        store.release_dropped().await.unwrap();
         store.settle().await.unwrap();
         let usage = store.usage();
         let expected = (self.stored.len() as u64, self.bytes(&self.stored), self.bytes(&self.garbage()));
@@ -130,33 +129,27 @@ impl Model {
 async fn run(mut model: Model, steps: Vec<Step>) {
     let mut folders = vec![tempfile::tempdir().unwrap()];
     let mut store = open(&folders[0]).await;
-    let mut temp_pins: [Arc<TempPin>; TEMP_PINS] = std::array::from_fn(|_| store.temp_pin());
+    let mut holds: [Arc<OpenHold>; HOLDS] = std::array::from_fn(|_| store.open_hold());
     for step in steps {
         match step {
-            Step::Put { blocks, temp_pin } => {
+            Step::Put { blocks, hold } => {
                 let group = blocks.iter().map(|at| model.blocks[*at].clone()).collect();
-                store
-                    .enqueue(group, temp_pin.map(|temp_pin| &temp_pins[temp_pin]))
-                    .await
-                    .unwrap()
-                    .on_disk()
-                    .await
-                    .unwrap();
+                store.enqueue(group, hold.map(|hold| &holds[hold])).await.unwrap().on_disk().await.unwrap();
                 model.damaged.retain(|at| !blocks.contains(at));
                 model.reported.retain(|at| !blocks.contains(at));
                 model.stored.extend(&blocks);
-                temp_pin.into_iter().for_each(|temp_pin| model.temp_pinned[temp_pin].extend(&blocks));
+                hold.into_iter().for_each(|hold| model.held[hold].extend(&blocks));
             }
-            Step::Hold { root, temp_pin } => {
-                store.hold(&temp_pins[temp_pin], &[*model.cid(root)]).await.unwrap();
-                model.temp_pinned[temp_pin].extend(model.stored.get(&root));
+            Step::Hold { root, hold } => {
+                store.hold(&holds[hold], &[*model.cid(root)]).await.unwrap();
+                model.held[hold].extend(model.stored.get(&root));
             }
-            Step::EndTempPin { temp_pin, is_finished } => {
-                let ended = std::mem::replace(&mut temp_pins[temp_pin], store.temp_pin());
+            Step::EndHold { hold, is_finished } => {
+                let ended = std::mem::replace(&mut holds[hold], store.open_hold());
                 if is_finished {
-                    store.finish(&ended);
+                    store.end_holds(&[ended.id()], Release::Expired).await.unwrap();
                 }
-                model.temp_pinned[temp_pin].clear();
+                model.held[hold].clear();
             }
             Step::Pin { root, is_direct } => {
                 let mode = if is_direct { PinMode::Direct } else { PinMode::Recursive };
@@ -186,8 +179,8 @@ async fn run(mut model: Model, steps: Vec<Step>) {
                 folders.push(crash_image(&store).await);
                 store.close().await;
                 store = open(folders.last().unwrap()).await;
-                temp_pins = std::array::from_fn(|_| store.temp_pin());
-                model.temp_pinned = Default::default();
+                holds = std::array::from_fn(|_| store.open_hold());
+                model.held = Default::default();
             }
         }
         model.compare(&store).await;
@@ -196,7 +189,7 @@ async fn run(mut model: Model, steps: Vec<Step>) {
         model.read(&store, block).await;
     }
     // In the end, nothing may be left behind.
-    drop(temp_pins);
+    drop(holds);
     for root in model.pins.keys() {
         store.pin_removed(model.cid(*root)).await.unwrap();
     }

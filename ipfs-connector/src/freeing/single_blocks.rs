@@ -1,24 +1,22 @@
 //! Announces or deletes one block of the embedded node on request.
 
 use ipfs_network::Mode;
-use ipfs_node::{EmbeddedNode, Goal};
+use ipfs_node::{Goal, Release, Stage};
 use ipfs_unixfs::codec;
-use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::{Cid, Error};
 use pinfold_proto::connector::RemoveBlockReply;
 
-use crate::collection::{Collector, keeps};
+use super::reclaim::collect;
+use super::{Collector, keeps};
 use crate::error::Result;
-use crate::leases::Lease;
-use crate::offers;
-use crate::reclaim::collect;
 use crate::tracker::Tracker;
+use crate::tracker::owned;
 
 /// With `user`, the block must belong to a pin of this user.
 pub async fn announce(tracker: &Tracker, cid: Cid, user: Option<&str>) -> Result<()> {
     let not_here = || Err(Error::not_found("this peer does not serve the block").into());
     let Some(node) = tracker.node.embedded() else { return not_here() };
-    let is_own = user.is_none() || offers::are_pinned_by(tracker, node, &[cid], user).await? == [true];
+    let is_own = user.is_none() || owned::are_pinned_by(tracker, node, &[cid], user).await? == [true];
     let is_held = matches!(node.needed(&[cid]).await?[..], [(true, Some(_))]);
     if !is_own || !is_held || !matches!(node.read_public(&[cid]).await?[..], [Some(_)]) {
         return not_here();
@@ -33,7 +31,7 @@ pub async fn remove(collector: &Collector, cid: Cid, only_checks: bool) -> Resul
     let Some(node) = collector.tracker.node.embedded() else { return Ok(RemoveBlockReply::default()) };
     let raw = Cid::new_v1(codec::RAW, *cid.hash());
     let is_stored = node.get_block_local(&cid).await?.is_some();
-    let readings = [&offers::readings(&raw)[..], &[cid]].concat();
+    let readings = [&owned::readings(&raw)[..], &[cid]].concat();
     let holders = node.holders(&readings).await?;
     let pin = holders.pins().into_iter().min();
     let is_awaited = matches!(node.needed(&[cid]).await?[..], [(true, None)]);
@@ -48,27 +46,30 @@ pub async fn remove(collector: &Collector, cid: Cid, only_checks: bool) -> Resul
 
     node.remove_from_cache(cid).await;
     if is_stored {
-        if !collector.catch_up().await {
+        if !collector.tracker.catch_up().await {
             return Err(Error::unavailable("this peer cannot tell whether its pinset is up to date").into());
         }
-        end_uploads(collector, node, raw).await?;
+        end_uploads(collector, &holders.holds(), raw).await?;
         let collector = collector.clone();
         let keeps = keeps(move || {
             let collector = collector.clone();
             async move { collector.keep().await }
         });
-        collect(node, keeps, Goal::Purge { roots: vec![raw], spared: Vec::new() }, |_| {}).await?;
+        collect(node, keeps, Goal::Purge { roots: vec![raw], spared: Vec::new() }).await?;
         reply.is_needed = node.get_block_local(&cid).await?.is_some();
     }
     Ok(reply)
 }
 
 /// Ends the uploads without a pin whose only root is this block.
-async fn end_uploads(collector: &Collector, node: &EmbeddedNode, raw: Cid) -> Result<()> {
-    let is_meant = |lease: &Lease| {
-        let is_block = |root: &Vec<u8>| cid_from_bytes(root).is_ok_and(|root| root.hash() == raw.hash());
-        (lease.unpinned_bytes.is_some() || lease.charge.is_some()) && lease.roots.iter().all(is_block)
-    };
-    collector.reservations.end(collector.leases.select(is_meant)).await;
-    Ok(node.release_unpinned_within(&[raw], None).await?)
+async fn end_uploads(collector: &Collector, holds: &[u64], raw: Cid) -> Result<()> {
+    let table = &collector.holds.table;
+    for hold in table.get(holds).await?.into_iter().filter(|hold| Stage::UNPINNED.contains(&hold.stage)) {
+        if table.tops(hold.id).await?.iter().all(|top| top.hash() == raw.hash()) {
+            table.end(&[hold.id], Release::Unwanted).await?;
+        }
+    }
+    // If this fails, the charge ends a little later.
+    let _ = collector.holds.compare_now().await;
+    Ok(())
 }

@@ -7,7 +7,8 @@ use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ipfs_node::{EmbeddedNode, Goal, Remainder};
+use ipfs_blockstore::store::{Cutoff, Rescued};
+use ipfs_node::{EmbeddedNode, Goal};
 use pinfold_common::Cid;
 use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::idle::doze;
@@ -20,10 +21,11 @@ use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Removal;
 
 use self::sparing::{Purge, Spared, groups};
-use crate::collection::{Collector, keeps, log_name};
+use super::reclaim::collect;
+use super::{Collector, keeps};
 use crate::error::Result;
 use crate::node::PinState;
-use crate::reclaim::collect;
+use crate::tracker::currency::log_name;
 use crate::tracker::plan::item::{HoldReason, Item, Operation};
 
 /// Interval at which the connector looks for purged pins, if the pinset has changed.
@@ -40,7 +42,7 @@ struct Progress {
     log: String,
     /// The purges up to this log index are done or postponed.
     done: u64,
-    /// The roots whose unpin is held up, or that a new upload may need.
+    /// The roots whose unpin is held up.
     postponed: HashSet<Cid>,
 }
 
@@ -81,6 +83,37 @@ pub struct Purger {
 
 impl Purger {
     pub async fn run(&self) {
+        tokio::join!(self.follow_log(), self.delete_leftovers());
+    }
+
+    /// Purged blocks that a hold has kept go as soon as it ends.
+    async fn delete_leftovers(&self) {
+        let mut endings = self.collector.holds.table.endings();
+        loop {
+            doze(INTERVAL).await;
+            let work = async {
+                if self.node.store().has_garbage(Cutoff::Purged, Rescued::Keep).await? {
+                    self.collect(Goal::Purge { roots: Vec::new(), spared: Vec::new() }).await?;
+                }
+                Result::<()>::Ok(())
+            };
+            match work.await {
+                Ok(()) => drop(endings.changed().await),
+                Err(error) => tracing::debug!(%error, "cannot delete purged blocks; retrying"),
+            }
+        }
+    }
+
+    async fn collect(&self, goal: Goal) -> Result<()> {
+        let collector = self.collector.clone();
+        let keeps = keeps(move || {
+            let collector = collector.clone();
+            async move { collector.keep().await }
+        });
+        collect(&self.node, keeps, goal).await
+    }
+
+    async fn follow_log(&self) {
         let store = &self.collector.tracker.store;
         let mut position = store.position();
         let mut progress = self.load().await;
@@ -156,29 +189,20 @@ impl Purger {
                 }
             }
 
-            let leased = self.leased_roots();
-            let left = self.delete(purges, index).await?;
-            // A root that was deleted is done. If it is back by now, it belongs to a new upload.
-            for root in left.into_iter().filter(|root| leased.contains(&root.to_bytes())) {
-                // The collection may have ended the lease.
-                if self.node.remainder(&root, PinMode::Direct).await? != Remainder::Incomplete {
-                    progress.postponed.insert(root);
-                }
-            }
+            self.delete(purges, index).await?;
             progress.done = last_index;
             self.save(progress);
         }
         Ok(false)
     }
 
-    /// Purges the roots that have lost their pins and leases, and forgets those that have been pinned again.
+    /// Purges the roots that have lost their pins, and forgets those that have been pinned again.
     async fn purge_postponed(&self, index: u64, progress: &mut Progress) -> Result<()> {
         if progress.postponed.is_empty() {
             return Ok(());
         }
         let cids: Vec<Vec<u8>> = progress.postponed.iter().map(Cid::to_bytes).collect();
         let rows = self.collector.tracker.store.get(CidBytes::of_list(&cids)).await?;
-        let leased = self.leased_roots();
         let mut waiting = HashSet::new();
         let mut purges = Vec::new();
         for root in progress.postponed.iter().copied() {
@@ -186,8 +210,6 @@ impl Purger {
                 waiting.insert(root);
             } else if self.node.pin_state(&root).await? != PinState::NotPinned {
                 continue;
-            } else if leased.contains(&root.to_bytes()) {
-                waiting.insert(root);
             } else if let Some(purge) = self.last_purge(&root, index).await? {
                 purges.push(Purge::new(root, &purge));
             }
@@ -201,27 +223,15 @@ impl Purger {
         Ok(())
     }
 
-    /// Returns the roots whose own block this call has not deleted.
-    async fn delete(&self, mut purges: Vec<Purge>, index: u64) -> Result<Vec<Cid>> {
-        let mut left_hashes: HashSet<_> = purges.iter().map(|purge| *purge.root.hash()).collect();
+    async fn delete(&self, mut purges: Vec<Purge>, index: u64) -> Result<()> {
         purges.sort_by(|one, other| (&one.user, one.index).cmp(&(&other.user, other.index)));
         for of_user in purges.chunk_by(|one, other| one.user == other.user) {
-            self.node.release_unpinned_within(&roots_of(of_user), of_user[0].user.as_deref()).await?;
             let spared = self.spared(of_user, index).await?;
             for (group, spared) in groups(of_user, &spared) {
-                let goal = self.goal(group, spared).await?;
-                let collector = self.collector.clone();
-                let keeps = keeps(move || {
-                    let collector = collector.clone();
-                    async move { collector.keep().await }
-                });
-                let on_removed = |block: Cid| {
-                    left_hashes.remove(block.hash());
-                };
-                collect(&self.node, keeps, goal, on_removed).await?;
+                self.collect(self.goal(group, spared).await?).await?;
             }
         }
-        Ok(roots_of(&purges).into_iter().filter(|root| left_hashes.contains(root.hash())).collect())
+        Ok(())
     }
 
     /// Leaves out the spared pins that share no block with this group of purges.
@@ -272,10 +282,6 @@ impl Purger {
             RemovalsCall { selection: Some(selection), min_index, without_purged: true, ..RemovalsCall::default() };
         let mut pinset = self.collector.pinset().max_decoding_message_size(MAX_MESSAGE_BYTES);
         Ok(call("list the removed pins", READ_DEADLINE, pinset.removals(request)).await?)
-    }
-
-    fn leased_roots(&self) -> HashSet<Vec<u8>> {
-        self.collector.leases.select(|_| true).iter().flat_map(|lease| lease.roots.iter().cloned()).collect()
     }
 }
 

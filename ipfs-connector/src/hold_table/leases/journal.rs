@@ -34,6 +34,9 @@ pub struct Entry {
     /// The log index at which the pinset contains the roots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pinned_at: Option<u64>,
+    /// For an upload without a pin: the number of its stage, and its record in hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub record: Option<(usize, String)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -77,7 +80,7 @@ impl Journal {
         Ok((Journal(sender), running(&content)))
     }
 
-    /// Returns once the lease is on disk.
+    /// Returns once the lease is on disk. It replaces an earlier one with the same ID.
     pub async fn begin(&self, entry: Entry) -> Result<(), Arc<io::Error>> {
         self.write(Line::Begin(entry)).await
     }
@@ -199,7 +202,14 @@ mod tests {
     use super::*;
 
     fn entry(id: u64) -> Entry {
-        Entry { id, began_at: 5, roots: "ab".repeat(5000), charge: Some(("a b\n".to_owned(), 7)), pinned_at: None }
+        Entry {
+            id,
+            began_at: 5,
+            roots: "ab".repeat(5000),
+            charge: Some(("a b\n".to_owned(), 7)),
+            pinned_at: None,
+            record: None,
+        }
     }
 
     #[tokio::test]

@@ -1,0 +1,239 @@
+//! The records of uploads without a pin. There may be millions, so only their sums stay in memory.
+//!
+//! A peer gives up its copy only when the log tells it to. A record that is merely absent ends nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use pinfold_common::model::requests::Requests;
+use pinfold_common::model::reservation::{account_of, id_text, is_kept, parse_id};
+use pinfold_proto::ids::PeerBytes;
+use pinfold_proto::storage::command::Command as Kind;
+use pinfold_proto::storage::upload_change::Change;
+use pinfold_proto::storage::{ChangeUploads, Command, EndUpload, UploaderPin};
+use pinfold_proto::types::{Pin, Reservation, UploadCopy, UploadEnd};
+
+use super::{Outcome, View, reservations};
+
+/// Begins the names of the settings that mark removed accounts until their last record has ended.
+const REMOVED_ACCOUNT: &str = "uploads.removed.";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sum {
+    pub copies: u64,
+    pub bytes: u64,
+    /// The part of `bytes` that has no time limit.
+    pub kept_bytes: u64,
+    /// A log index after which no record has left this sum. Not part of the state.
+    pub complete_since: u64,
+}
+
+/// Has no entry without copies.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Sums {
+    pub of_accounts: BTreeMap<u64, Sum>,
+    pub of_peers: BTreeMap<PeerBytes, Sum>,
+    /// The log index at which a copy has last ended that no pin has replaced. Not part of the state.
+    pub withdrawn_at: u64,
+}
+
+impl Sums {
+    pub fn add(&mut self, record: &Reservation, index: u64) {
+        let new = Sum { complete_since: index, ..Sum::default() };
+        for copy in &record.copies {
+            let of_account = self.of_accounts.entry(record.account).or_insert(new);
+            for sum in [of_account, self.of_peers.entry(copy.peer_id().clone()).or_insert(new)] {
+                sum.copies += 1;
+                sum.bytes = sum.bytes.wrapping_add(record.size_bytes);
+                sum.kept_bytes = sum.kept_bytes.wrapping_add(kept_bytes(record));
+            }
+        }
+    }
+
+    fn subtract(&mut self, record: &Reservation, index: u64) {
+        for copy in &record.copies {
+            subtract(&mut self.of_accounts, &record.account, record, index);
+            subtract(&mut self.of_peers, copy.peer_id(), record, index);
+        }
+    }
+}
+
+fn kept_bytes(record: &Reservation) -> u64 {
+    if is_kept(record) { record.size_bytes } else { 0 }
+}
+
+fn subtract<K: Ord>(sums: &mut BTreeMap<K, Sum>, key: &K, record: &Reservation, index: u64) {
+    let Some(sum) = sums.get_mut(key) else { return };
+    sum.copies -= 1;
+    sum.bytes = sum.bytes.wrapping_sub(record.size_bytes);
+    sum.kept_bytes = sum.kept_bytes.wrapping_sub(kept_bytes(record));
+    sum.complete_since = index;
+    if sum.copies == 0 {
+        sums.remove(key);
+    }
+}
+
+/// What must be written.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Changes {
+    /// IDs of changed records.
+    pub records: BTreeSet<u64>,
+    /// By peer and hold: why the peer must end the hold. [`UploadEnd::Reported`] deletes the row.
+    pub ended_holds: BTreeMap<(PeerBytes, u64), UploadEnd>,
+    /// In log order.
+    pub pins: Vec<PinChange>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum PinChange {
+    Await(UploaderPin),
+    Forget(UploaderPin),
+}
+
+/// IDs of the records that must be loaded before `command` is applied.
+pub fn ids_of(command: &Command) -> impl Iterator<Item = u64> {
+    let changes = if let Some(Kind::ChangeUploads(many)) = &command.command { &many.changes[..] } else { &[] };
+    changes.iter().filter_map(|change| match change.change.as_ref()? {
+        Change::Keep(record) | Change::Adopt(record) => Some(record.id),
+        Change::End(end) => Some(end.id),
+        Change::AwaitPin(_) | Change::ForgetPin(_) => None,
+    })
+}
+
+/// The accounts whose records must all end.
+pub fn removed_accounts(settings: &BTreeMap<String, String>) -> Vec<u64> {
+    settings.keys().filter_map(|key| parse_id(key.strip_prefix(REMOVED_ACCOUNT)?).ok()).collect()
+}
+
+pub(super) fn change(view: &mut View, index: u64, command: &ChangeUploads) -> Outcome {
+    for change in command.changes.iter().filter_map(|change| change.change.as_ref()) {
+        match change {
+            Change::Keep(record) => keep(view, index, record),
+            Change::Adopt(record) => merge(view, index, record, usize::MAX),
+            Change::End(order) => end(view, index, order),
+            Change::AwaitPin(pin) => {
+                view.dirty.unpinned.pins.push(PinChange::Await(UploaderPin { index, ..pin.clone() }))
+            }
+            Change::ForgetPin(pin) => view.dirty.unpinned.pins.push(PinChange::Forget(pin.clone())),
+        }
+    }
+    reservations::delete(view, command.ends_reservation);
+    Outcome::Done
+}
+
+/// The new copies replace earlier ones, so that a repeated upload costs nothing, wherever it has gone.
+fn keep(view: &mut View, index: u64, new: &Reservation) {
+    let earlier = record(view, new.id).map_or(0, |record| record.copies.len());
+    merge(view, index, new, earlier.max(new.copies.len()));
+    if new.account != account_of(&view.accounts, &new.owner) {
+        set_removed(view, new.account);
+    }
+}
+
+fn merge(view: &mut View, index: u64, new: &Reservation, max_copies: usize) {
+    let mut merged = new.clone();
+    if let Some(old) = record(view, new.id) {
+        merged.started_seconds = old.started_seconds;
+        merged.size_bytes = new.size_bytes.max(old.size_bytes);
+        merged.expire_at_seconds =
+            if is_kept(&old) || is_kept(new) { 0 } else { new.expire_at_seconds.max(old.expire_at_seconds) };
+        for mut copy in old.copies {
+            let has_room = merged.copies.len() < max_copies;
+            // The later hold of a peer stays, in whatever order the two are reported.
+            match merged.copies.iter_mut().find(|other| other.peer_id == copy.peer_id) {
+                Some(other) if other.hold == copy.hold => continue,
+                Some(other) if other.hold < copy.hold => std::mem::swap(other, &mut copy),
+                Some(_) => {}
+                None if has_room => {
+                    merged.copies.push(copy);
+                    continue;
+                }
+                None => {}
+            }
+            end_hold(view, &copy, UploadEnd::Replaced);
+        }
+    }
+    replace(view, index, Reservation { revision: index, ..merged });
+}
+
+fn end(view: &mut View, index: u64, order: &EndUpload) {
+    if let Some(copy) = order.copy.as_ref().filter(|_| order.reason() == UploadEnd::Reported) {
+        end_hold(view, copy, UploadEnd::Reported);
+    }
+    let is_unchanged = |record: &Reservation| order.up_to_index == 0 || record.revision <= order.up_to_index;
+    let Some(mut record) = record(view, order.id).filter(is_unchanged) else { return };
+    let is_meant = |copy: &mut UploadCopy| {
+        order.copy.as_ref().is_none_or(|meant| meant.peer_id == copy.peer_id && meant.hold == copy.hold)
+    };
+    let ended: Vec<UploadCopy> = record.copies.extract_if(.., is_meant).collect();
+    for copy in &ended {
+        end_hold(view, copy, order.reason());
+    }
+    if ended.is_empty() {
+        return;
+    }
+    replace(view, index, record);
+    if order.reason() != UploadEnd::Replaced {
+        Arc::make_mut(&mut view.unpinned_sums).withdrawn_at = index;
+    }
+}
+
+fn record(view: &View, id: u64) -> Option<Reservation> {
+    view.unpinned.get(&id).cloned().flatten()
+}
+
+fn end_hold(view: &mut View, copy: &UploadCopy, reason: UploadEnd) {
+    view.dirty.unpinned.ended_holds.insert((copy.peer_id().clone(), copy.hold), reason);
+}
+
+/// Deletes the record if it has no copies.
+fn replace(view: &mut View, index: u64, mut record: Reservation) {
+    record.kept_bytes = record.size_bytes.saturating_mul(record.copies.len() as u64);
+    let Reservation { id, account, .. } = record;
+    let sums = Arc::make_mut(&mut view.unpinned_sums);
+    sums.add(&record, index);
+    if let Some(old) = view.unpinned.insert(id, Some(record).filter(|record| !record.copies.is_empty())).flatten() {
+        sums.subtract(&old, index);
+    }
+    view.dirty.unpinned.records.insert(id);
+
+    let mark = removal_mark(account);
+    if !sums.of_accounts.contains_key(&account) && view.settings.remove(&mark).is_some() {
+        view.dirty.settings.insert(mark);
+    }
+}
+
+/// Call this before the user leaves the accounts. The leader then ends the records in steps.
+pub(super) fn remove_user(view: &mut View, user: &str) {
+    set_removed(view, account_of(&view.accounts, user));
+}
+
+fn set_removed(view: &mut View, account: u64) {
+    if view.unpinned_sums.of_accounts.contains_key(&account) {
+        view.settings.insert(removal_mark(account), "true".to_owned());
+        view.dirty.settings.insert(removal_mark(account));
+    }
+}
+
+fn removal_mark(account: u64) -> String {
+    format!("{REMOVED_ACCOUNT}{}", id_text(account))
+}
+
+/// Awaits a pin for those users of its new and changed requests who have records.
+pub(super) fn await_new_requests(view: &mut View, index: u64, before: Option<&Pin>, pin: &Pin) {
+    if view.unpinned_sums.of_accounts.is_empty() {
+        return;
+    }
+    let earlier = before.map(Requests::without_labels).unwrap_or_default();
+    for request in Requests::without_labels(pin).0.iter().filter(|request| !earlier.0.contains(request)) {
+        let user = request.owner.payer();
+        let account = account_of(&view.accounts, user);
+        if view.unpinned_sums.of_accounts.contains_key(&account) {
+            let pin = UploaderPin { account, user: user.to_owned(), cid: pin.cid.clone(), index };
+            view.dirty.unpinned.pins.push(PinChange::Await(pin));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,95 @@
+//! Tells the leader which blocks lie within a DAG, and a gateway what keeps a block.
+
+use std::collections::HashSet;
+
+use ipfs_node::Stage;
+use ipfs_unixfs::{is_leaf, stored_links};
+use pinfold_common::Cid;
+use pinfold_common::model::reservation::{as_raw, root_key};
+use pinfold_proto::connector::{ContentsReply, KeepersReply};
+use tokio::sync::mpsc;
+
+use super::Holds;
+use crate::error::Result;
+use crate::hold_table::record_of;
+use crate::node::{IpfsNode, NodeError};
+use crate::tracker::owned;
+
+/// With Kubo, a listing ends after this many blocks, because they are remembered in memory.
+const MAX_KUBO_BLOCKS: usize = 1_000_000;
+const BLOCKS_AT_ONCE: usize = 256;
+/// Maximum number of pins in the answer about a block.
+const MAX_KEEPING_PINS: usize = 8;
+
+/// Lists the DAGs one after the other, until the receiver is gone.
+pub async fn list<E>(
+    node: &dyn IpfsNode,
+    roots: &[Cid],
+    replies: &mpsc::Sender<Result<ContentsReply, E>>,
+) -> Result<()> {
+    for (position, root) in (0..).zip(roots) {
+        let (found, mut blocks) = mpsc::channel::<Vec<Cid>>(1);
+        let listing = async move {
+            match node.embedded() {
+                Some(node) => node.store().list_below(root, &found).await.map_err(NodeError::from),
+                None => list_in_kubo(node, root, &found).await,
+            }
+        };
+        let sending = async move {
+            while let Some(cids) = blocks.recv().await {
+                let mut keys: Vec<u64> = cids.iter().flat_map(|cid| [root_key(cid), root_key(&as_raw(cid))]).collect();
+                keys.dedup();
+                if !keys.is_empty() && replies.send(Ok(ContentsReply { keys, whole_root: None })).await.is_err() {
+                    return;
+                }
+            }
+        };
+        if tokio::join!(listing, sending).0? {
+            let _ = replies.send(Ok(ContentsReply { keys: Vec::new(), whole_root: Some(position) })).await;
+        }
+        if replies.is_closed() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether no block with links is missing. It does not read the others.
+async fn list_in_kubo(node: &dyn IpfsNode, root: &Cid, found: &mpsc::Sender<Vec<Cid>>) -> Result<bool, NodeError> {
+    let mut pending = vec![*root];
+    let mut seen = HashSet::new();
+    let mut lacks_none = true;
+    while !pending.is_empty() && seen.len() < MAX_KUBO_BLOCKS {
+        let mut present = Vec::new();
+        for cid in pending.split_off(pending.len().saturating_sub(BLOCKS_AT_ONCE)) {
+            if is_leaf(&cid) {
+                present.push(cid);
+            } else if let Some(data) = node.get_block_local(&cid).await? {
+                let links = stored_links(&cid, &data).unwrap_or_default();
+                pending.extend(links.into_iter().filter(|link| seen.insert(root_key(link))));
+                present.push(cid);
+            } else {
+                lacks_none = false;
+            }
+        }
+        if found.send(present).await.is_err() {
+            return Ok(false);
+        }
+    }
+    Ok(lacks_none)
+}
+
+impl Holds {
+    /// `None` stands for all users.
+    pub async fn keepers(&self, cid: &Cid, user: Option<&str>) -> Result<KeepersReply> {
+        let Some(node) = self.table.embedded() else { return Ok(KeepersReply::default()) };
+        let holders = node.holders(&owned::readings(&as_raw(cid))).await?;
+        let pins = owned::select(&self.tracker, holders.pins(), |item| owned::belongs_to(item, user)).await?;
+        let mut holds = self.table.get(&holders.holds()).await?;
+        holds.retain(|hold| Stage::UNPINNED.contains(&hold.stage) && user.is_none_or(|user| user == hold.user));
+        Ok(KeepersReply {
+            pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
+            uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
+        })
+    }
+}
