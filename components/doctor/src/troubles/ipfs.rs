@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use pinfold_common::model::content_backups::new_disk_command;
+use pinfold_common::model::phrases::count;
+use pinfold_common::model::reservation::id_text;
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::connector::{GcMode, NodeSettingsReply};
@@ -12,6 +14,8 @@ use crate::finding::{Finding, Severity, in_words, list};
 /// Kubo's storage limit is reported as too low if the free disk space exceeds the space left below the limit by this
 /// factor.
 const MUCH_LARGER: u64 = 4;
+/// From this share of the storage limit on, kept uploads are in danger.
+const NEARLY_FULL_PERCENT: u64 = 75;
 /// Time for which an emptied block store is reported.
 const EMPTIED_NOTICE_SECONDS: u64 = 7 * 24 * 3600;
 
@@ -24,6 +28,8 @@ pub fn settings(name: &str, node: &NodeSettingsReply, members: u64, now: i64) ->
         garbage_collection(name, node),
         manual_collection(name, node),
         unpinned(name, node),
+        unpinned_lost(name, node),
+        unpinned_displaced(name, node),
         storage(name, node),
         connections(name, node, members),
     ]
@@ -110,13 +116,19 @@ fn manual_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
 
 fn unpinned(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
     let content = node.unpinned.filter(|content| content.kept_bytes + content.expiring_bytes > 0)?;
+    let is_nearly_full =
+        node.repo_size_bytes.saturating_sub(node.garbage_bytes) > node.storage_max_bytes / 100 * NEARLY_FULL_PERCENT;
     let when = match content.seconds_left {
+        Some(_) if is_nearly_full && content.kept_bytes > 0 => {
+            "The peer is nearly full: it will refuse uploads, and give up this content for a pin that finds no other room."
+                .to_owned()
+        }
         None => "It goes when somebody runs `ctl ipfs gc`.".to_owned(),
         Some(_) if content.expiring_bytes == 0 => {
-            "It goes when somebody runs `ctl ipfs gc`, or when pins need the space.".to_owned()
+            "It goes when somebody runs `ctl ipfs gc`, or when a pin finds no other room.".to_owned()
         }
         Some(seconds) => format!(
-            "Its oldest part goes in {}, or earlier if pins need the space.",
+            "Its oldest part goes in {}, or earlier if space is short.",
             in_words(Duration::from_secs(seconds))
         ),
     };
@@ -126,7 +138,34 @@ fn unpinned(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
         "unpinned",
         format!("{name} has {size} that was uploaded without a pin. {when}"),
         "Such content is neither repaired nor backed up.",
-        "If you need it, pin its root with `ctl pin add`.",
+        "If you need it, pin its root with `ctl pin add`. `ctl uploads ls` lists the roots.",
+    ))
+}
+
+fn unpinned_lost(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
+    let content = node.unpinned.filter(|content| content.damaged > 0)?;
+    let ending = match content.damaged_upload {
+        0 => "ctl ipfs gc".to_owned(),
+        id => format!("ctl uploads rm {}", id_text(id)),
+    };
+    Some(Finding::new(
+        Severity::Risk,
+        "unpinned-lost",
+        format!("{name} has damaged or lost blocks of {} without a pin.", count(content.damaged, "upload")),
+        "Such content is neither repaired nor backed up. Its disk may be failing.",
+        format!("Find the content with `ctl uploads ls` and upload it again, or give it up with `{ending}`."),
+    ))
+}
+
+fn unpinned_displaced(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
+    let content = node.unpinned.filter(|content| content.displaced_bytes > 0)?;
+    let time = Timestamp::from_seconds(content.displaced_seconds);
+    Some(Finding::new(
+        Severity::Advice,
+        "unpinned-displaced",
+        format!("{name} has given up {} without a pin, last at {time}.", size_text(content.displaced_bytes)),
+        "A pin could not get its minimum number of copies otherwise. The oldest uploads went first.",
+        "Add space. If you need such content, upload it again with a pin.",
     ))
 }
 
