@@ -9,6 +9,7 @@ use pinfold_proto::types::departure::Phase;
 
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::unfinished;
 use crate::output;
 use crate::peer_names::Members;
 
@@ -73,13 +74,23 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
 
 /// Only pins move to other peers. The removal does not depend on this check, because the peer may be gone already.
 async fn warn_of_unpinned_content(client: &Client, peer: &PeerId) {
+    const WARNING: &str = "warning: content without a pin is not copied, and stays only on the disk of this peer.";
+    let mut only_copies = 0;
+    let listing = unfinished::list(client, |upload| {
+        only_copies += usize::from(matches!(&upload.copies[..], [copy] if copy.peer_id == peer.to_bytes()));
+        Ok(())
+    });
+    let _ = tokio::time::timeout(VERDICT_TIMEOUT, listing).await;
+    if only_copies > 0 {
+        let uploads = output::count(only_copies, "upload");
+        return output::note(format_args!("{WARNING} It has the only copy of {uploads}; see `ctl uploads ls`."));
+    }
+
+    // While a member has 0.5.0, most such content is not listed.
     let asked = tokio::time::timeout(VERDICT_TIMEOUT, client.cluster().summary(SummaryRequest {})).await;
     let Ok(Ok(summary)) = asked else { return };
     let findings = summary.into_inner().verdict.unwrap_or_default().findings;
     for finding in findings.iter().filter(|finding| finding.kind == "unpinned" && finding.peer_id == peer.to_bytes()) {
-        output::note(format_args!(
-            "warning: content without a pin is not copied, and stays only on the disk of this peer. {}",
-            finding.what
-        ));
+        output::note(format_args!("{WARNING} {}", finding.what));
     }
 }

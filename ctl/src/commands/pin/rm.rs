@@ -137,8 +137,8 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
     let how = Unpinning { purge: arguments.purge, with_objects };
     let unfinished = if with_objects { unfinished::matching(client, &arguments.filter).await? } else { Vec::new() };
     if !unfinished.is_empty() {
-        let count = output::count(unfinished.len(), "unfinished upload");
-        output::note(format_args!("this also cancels {count}; see `ctl uploads ls`"));
+        let count = output::count(unfinished.len(), "upload");
+        output::note(format_args!("this also cancels {count} without a pin; see `ctl uploads ls`"));
     }
     if arguments.dry_run {
         let mut selection = Selection::new(client, &arguments.filter).await?;

@@ -50,7 +50,7 @@ pub enum User {
     Set(UserSet),
     /// List all users
     Ls,
-    /// Remove a user and revoke the user's tokens. The user's pins stay, unless --remove-pins is set
+    /// Remove a user and revoke the user's tokens. The user's uploads without a pin end. The pins stay, unless --remove-pins is set
     Rm(UserRm),
 }
 
