@@ -4,6 +4,7 @@
 mod applications;
 mod as_kubo;
 mod differential;
+mod unpinned;
 
 use std::path::Path;
 use std::process::Output;
