@@ -59,7 +59,6 @@ async fn passes(seed: u64) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow; run it with make chaos"]
 async fn clusters_agree_with_the_model_in_fixed_histories() {
     for seed in numbers("PINFOLD_MODEL_SEEDS").unwrap_or(FIXED_SEEDS.to_vec()) {
         assert!(passes(seed).await, "seed {seed} fails");
