@@ -319,8 +319,12 @@ impl Driver {
         let uploads = self.uploads(peer, user.text()).await?;
         let ids: Vec<&str> =
             uploads.iter().filter(|upload| is_chosen(upload)).filter_map(|upload| upload["id"].as_str()).collect();
-        if !ids.is_empty() {
-            self.ctl(peer, Some(user.text()), &format!("uploads rm {}", ids.join(" "))).await?;
+        for id in &ids {
+            match self.ctl(peer, Some(user.text()), &format!("uploads rm {id}")).await {
+                // A pin has replaced it since it was listed.
+                Err(error) if error.contains("there is no upload") => {}
+                cancelled => drop(cancelled?),
+            }
         }
         Ok(ids.len())
     }
