@@ -301,7 +301,11 @@ impl Decider {
             let Proposal::Put(draft) = proposal else { continue };
             let Some(mut question) = draft.allocate.clone() else { continue };
             let user = payer(owners::name_of(open[item.job].job.work.requester(item.offset)));
+            let has_named_peers = !question.priority.is_empty();
             unpinned::prefer_keepers(&self.cluster, user, &mut question).await;
+            if !has_named_peers {
+                draft.give_way_to_preferred(&mut question);
+            }
             wanted.push(question);
         }
         if wanted.is_empty() {

@@ -11,6 +11,7 @@ use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{monitor, storage, types};
 
 use super::holders;
+use crate::pinset::census::is_chosen;
 use crate::pinset::{PeerTable, versions};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -314,6 +315,16 @@ impl Draft {
             self.allocate = Some(self.question(allocations.clone(), self.receivers.clone(), growth, peers));
         }
         self.set_allocations(allocations);
+    }
+
+    /// Lets the preferred peers of a question take the place of holders that have only the root block, and that nobody has
+    /// chosen.
+    pub fn give_way_to_preferred(&self, question: &mut monitor::Item) {
+        if question.priority.is_empty() || is_direct(self.pin.max_depth) {
+            return;
+        }
+        let may_leave = |peer: &PeerBytes| self.with_only_root.contains(peer) && !is_chosen(&self.pin, peer);
+        question.current.retain(|peer| question.priority.contains(peer) || !may_leave(PeerBytes::of(peer)));
     }
 
     fn question(

@@ -139,6 +139,22 @@ async fn a_pin_goes_to_the_peer_that_has_its_upload_and_ends_the_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pin_prefers_the_peer_of_its_upload_to_the_holders_of_a_direct_pin() {
+    let cluster = add_tenants(start_peers(2, one_copy()).await).await;
+    let bob = Rpc(&cluster, BOB);
+    for keeper in [0, 1] {
+        let peer = cluster.peer(keeper).peer_id.to_string();
+        let cid = bob.add(&format!("pin=false&user-allocations={peer}"), keeper as u64, MB).await.unwrap();
+        Rpc(&cluster, EVE).ok(&format!("pin/add?arg={cid}&recursive=false&replication=2")).await;
+
+        bob.ok(&format!("pin/add?arg={cid}")).await;
+
+        let pin = Request::line(&format!("GET /allocations/{cid}?consistent=true")).header("Authorization", ANN);
+        assert_eq!(pin.send(&cluster.peer(0).api).await.unwrap().json()["allocations"], json!([peer]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_upload_costs_nothing_and_pins_count_with_uploads() {
     let cluster = with_tenants().await;
     let bob = Rpc(&cluster, BOB);
