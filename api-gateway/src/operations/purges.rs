@@ -40,8 +40,10 @@ impl Operations {
         let within = call("find the uploads of the content", WRITE_DEADLINE, space.within(search)).await?;
         let mut may_lack_pin = !within.ids.is_empty() && owner.is_none_or(|owner| Some(owner) == uploader);
         if may_lack_pin && user.viewer().tenant().is_some() {
-            // A tenant must not learn what is in the content of others.
-            may_lack_pin = self.keepers(user, cid).await.iter().any(|reply| !reply.uploads.is_empty());
+            // A tenant must not learn what is in the content of others. A silent peer may have the tenant's upload of it.
+            let replies = self.keepers(user, cid).await;
+            let has_silent = replies.len() < self.cluster.view().peerset.storing().count();
+            may_lack_pin = has_silent || replies.iter().any(|reply| !reply.uploads.is_empty());
         }
         let uploader = may_lack_pin.then(|| uploader.unwrap_or(user.name()));
         let purged = match self.purge_requests(user, cid, owner, uploader, request_key).await {
