@@ -39,13 +39,14 @@ pub async fn list<E>(
             while let Some(cids) = blocks.recv().await {
                 let mut keys: Vec<u64> = cids.iter().flat_map(|cid| [root_key(cid), root_key(&as_raw(cid))]).collect();
                 keys.dedup();
-                if !keys.is_empty() && replies.send(Ok(ContentsReply { keys, whole_root: None })).await.is_err() {
+                let reply = ContentsReply { keys, whole_root: None, root: position };
+                if !reply.keys.is_empty() && replies.send(Ok(reply)).await.is_err() {
                     return;
                 }
             }
         };
         if tokio::join!(listing, sending).0? {
-            let _ = replies.send(Ok(ContentsReply { keys: Vec::new(), whole_root: Some(position) })).await;
+            let _ = replies.send(Ok(ContentsReply { whole_root: Some(position), ..ContentsReply::default() })).await;
         }
         if replies.is_closed() {
             break;

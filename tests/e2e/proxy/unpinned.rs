@@ -275,3 +275,20 @@ async fn an_upload_without_a_leader_gets_its_record_later() {
 
     eventually("the record", || async { records(&cluster).await.iter().any(|one| one["roots"] == json!([cid])) }).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_ends_no_upload_that_came_after_it() {
+    let cluster = start(Vec::new()).await;
+    let rpc = Rpc(&cluster, ANN);
+    let [_, folder] = add_folder(&rpc, 1).await;
+    let [_, later_folder] = add_folder(&rpc, 2).await;
+    cluster.rest(0).post(&format!("/pins/{folder}")).await;
+    let file = rpc.add("pin=false", 1, 100_000).await.unwrap();
+    cluster.rest(0).post(&format!("/pins/{later_folder}")).await;
+
+    eventually("the end of the folders' records", || async { records(&cluster).await.len() <= 1 }).await;
+
+    ctl(&cluster, 0, &["pin", "rm", "--wait", &folder], "").await;
+    assert_eq!(records(&cluster).await.iter().map(|record| &record["roots"][0]).collect::<Vec<_>>(), [&file]);
+    assert!(is_served(&cluster, &file).await);
+}

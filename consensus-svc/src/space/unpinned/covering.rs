@@ -25,11 +25,16 @@ pub const SEARCH_TIME: Duration = Duration::from_secs(4);
 const MAX_FOUND: usize = 200_000;
 const RECORDS_AT_ONCE: usize = 256;
 
+/// A CID, and the log index after which a record no longer counts as lying within it.
+pub type Top = (Cid, u64);
+/// By record and root key, the highest index of the tops that have reached this root.
+type Reached = HashMap<u64, HashMap<u64, u64>>;
+
 #[derive(Default)]
 pub struct Search<'a> {
-    pub dags: Vec<Cid>,
+    pub dags: Vec<Top>,
     /// Blocks that count without what they link to.
-    pub blocks: Vec<Cid>,
+    pub blocks: Vec<Top>,
     /// `None` stands for all.
     pub account: Option<u64>,
     /// The pins of this user count too, for the other roots of a record that has several.
@@ -49,14 +54,14 @@ pub struct Found {
 impl Search<'_> {
     pub async fn run(&self, cluster: &Cluster, deadline: Instant) -> Result<Found> {
         let mut unlisted: HashSet<u32> = (0..self.dags.len() as u32).collect();
-        let own_keys: Vec<u64> = self.dags.iter().map(root_key).collect();
-        let raw_keys = self.dags.iter().chain(&self.blocks).map(|cid| root_key(&as_raw(cid)));
-        // The root keys that have been reached, by record.
-        let mut reached: HashMap<u64, HashSet<u64>> = HashMap::new();
-        note(cluster, own_keys.iter().copied().chain(raw_keys).collect(), &mut reached).await?;
+        let own_keys: Vec<u64> = self.dags.iter().map(|(cid, _)| root_key(cid)).collect();
+        let of_dags = self.dags.iter().map(|(cid, index)| (root_key(cid), *index));
+        let of_blocks = self.dags.iter().chain(&self.blocks).map(|(cid, index)| (root_key(&as_raw(cid)), *index));
+        let mut reached = Reached::new();
+        self.note(cluster, of_dags.chain(of_blocks).collect(), &mut reached).await?;
 
         let facts = cluster.state.facts();
-        let call = ContentsCall { roots: self.dags.iter().map(Cid::to_bytes).collect() };
+        let call = ContentsCall { roots: self.dags.iter().map(|(cid, _)| cid.to_bytes()).collect() };
         let clients =
             facts.peers.storing().filter_map(|row| holdings::client(cluster, &facts.peers, row.peer_id()).ok());
         let ask = |mut client: pinfold_proto::connector::holdings_client::HoldingsClient<_>| {
@@ -75,7 +80,8 @@ impl Search<'_> {
             if let Some(position) = reply.whole_root {
                 unlisted.remove(&position);
             }
-            note(cluster, reply.keys, &mut reached).await?;
+            let index = self.dags.get(reply.root as usize).map_or(0, |(_, index)| *index);
+            self.note(cluster, reply.keys.into_iter().map(|key| (key, index)).collect(), &mut reached).await?;
         }
         drop(replies);
 
@@ -84,10 +90,9 @@ impl Search<'_> {
         for some in ids.chunks(RECORDS_AT_ONCE) {
             for record in cluster.state.records(some.iter().copied()).await.map_err(unreadable)? {
                 let keys = &reached[&record.id];
-                let is_own = self.account.is_none_or(|account| account == record.account);
                 let has_root =
-                    self.counts_any_root && record.is_closed && own_keys.iter().any(|key| keys.contains(key));
-                if is_own && (has_root || self.covers(cluster, &record, keys).await?) {
+                    self.counts_any_root && record.is_closed && own_keys.iter().any(|key| keys.contains_key(key));
+                if has_root || self.covers(cluster, &record, keys).await? {
                     found.records.push((record.id, record.kept_bytes));
                 }
             }
@@ -95,10 +100,11 @@ impl Search<'_> {
         Ok(found)
     }
 
-    async fn covers(&self, cluster: &Cluster, record: &Reservation, reached: &HashSet<u64>) -> Result<bool> {
+    async fn covers(&self, cluster: &Cluster, record: &Reservation, reached: &HashMap<u64, u64>) -> Result<bool> {
+        let is_reached = |key: &u64| reached.get(key).is_some_and(|index| record.revision <= *index);
         let roots = record.roots.iter().zip(root_keys(record));
         let others: Vec<CidBytes> =
-            roots.filter(|(_, key)| !reached.contains(key)).map(|(root, _)| root.clone().into()).collect();
+            roots.filter(|(_, key)| !is_reached(key)).map(|(root, _)| root.clone().into()).collect();
         match self.user {
             Some(user) if !others.is_empty() => {
                 let pins = cluster.state.get_many(&others).await.map_err(unreadable)?;
@@ -108,13 +114,18 @@ impl Search<'_> {
             Some(_) | None => Ok(others.is_empty()),
         }
     }
-}
 
-async fn note(cluster: &Cluster, keys: Vec<u64>, reached: &mut HashMap<u64, HashSet<u64>>) -> Result<()> {
-    for (id, key) in cluster.state.records_with_roots(keys).await.map_err(unreadable)? {
-        reached.entry(id).or_default().insert(key);
+    /// Each key comes with the index of its top.
+    async fn note(&self, cluster: &Cluster, mut keys: Vec<(u64, u64)>, reached: &mut Reached) -> Result<()> {
+        keys.sort_unstable();
+        let highest: HashMap<u64, u64> = keys.into_iter().collect();
+        let found = cluster.state.records_with_roots(highest.keys().copied().collect(), self.account).await;
+        for (id, key) in found.map_err(unreadable)? {
+            let index = reached.entry(id).or_default().entry(key).or_default();
+            *index = highest[&key].max(*index);
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Lets a pin go to the peers on which its user has uploaded the same root, unless it prefers others. They need no room
@@ -130,11 +141,9 @@ pub async fn prefer_keepers(cluster: &Cluster, user: &str, question: &mut monito
     };
     let keys = vec![root_key(&root), root_key(&as_raw(&root))];
     // The pin can do without this preference.
-    let found = cluster.state.records_with_roots(keys).await.unwrap_or_default();
-    let records = cluster.state.records(found.into_iter().map(|(id, _)| id).take(RECORDS_AT_ONCE)).await;
-    let Some(record) = records.into_iter().flatten().find(|record| record.account == account) else {
-        return;
-    };
+    let found = cluster.state.records_with_roots(keys, Some(account)).await.unwrap_or_default();
+    let records = cluster.state.records(found.first().map(|(id, _)| *id)).await;
+    let Some(record) = records.unwrap_or_default().pop() else { return };
     let keepers: Vec<Vec<u8>> = record.copies.into_iter().map(|copy| copy.peer_id).collect();
     if question.priority.is_empty() {
         question.priority.clone_from(&keepers);
@@ -155,7 +164,7 @@ pub async fn pinned_by(cluster: &Cluster, user: &str, cids: &[CidBytes], may_be_
 pub(super) async fn find_credit(cluster: &Cluster, account: u64, user: &str, cid: &Cid, deadline: Instant) -> bool {
     let index = cluster.state.applied_index();
     let search = Search {
-        dags: vec![*cid],
+        dags: vec![(*cid, index)],
         account: Some(account),
         user: Some(user),
         counts_any_root: true,

@@ -97,6 +97,12 @@ pub async fn find_room(cluster: &Cluster, user: &str, cid: Option<&Cid>, deadlin
         Some(cid) => covering::find_credit(cluster, account, user, cid, deadline).await,
         None => false,
     };
+    // The records that pay for a running fetch must end with it, even if they are newer than its pin.
+    if let Some(cid) = cid.filter(|_| has_credit).map(CidBytes::from)
+        && cluster.state.get(&cid).await.is_ok_and(|pin| pin.is_some_and(|pin| !pin.stored))
+    {
+        let _ = commit(cluster, term, awaiting(account, user, vec![cid]), 0).await;
+    }
     has_credit || sum() < before
 }
 
@@ -140,10 +146,7 @@ async fn keep(cluster: &Cluster, term: u64, call: &KeepUploadCall) -> Result<()>
         charge.room_beside(needed)?;
     }
 
-    let awaited = pinned.into_iter().map(|cid| {
-        Change::AwaitPin(UploaderPin { account: record.account, user: record.owner.clone(), cid: cid.into(), index: 0 })
-    });
-    let changes = std::iter::once(Change::Keep(record.clone())).chain(awaited).collect();
+    let changes = [vec![Change::Keep(record.clone())], awaiting(record.account, &record.owner, pinned)].concat();
     let ends_reservation = unfinished.filter(|upload| !upload.cancelled).map_or(0, |upload| upload.id);
     commit(cluster, term, changes, ends_reservation).await
 }
@@ -176,8 +179,17 @@ async fn report(cluster: &Cluster, term: u64, call: &ReportHoldsCall) -> Result<
         let hold = hold_of(record).hold;
         known.iter().all(|known| known.hold != hold) && ended.iter().all(|ended| ended.hold != hold)
     });
-    let ends = call.ended.iter().map(|hold| ending_copy(call.peer_id(), hold, UploadEnd::Reported));
-    commit(cluster, term, ends.chain(claimed.into_iter().map(Change::Adopt)).collect(), 0).await?;
+    let mut changes: Vec<Change> =
+        call.ended.iter().map(|hold| ending_copy(call.peer_id(), hold, UploadEnd::Reported)).collect();
+    for record in claimed {
+        changes.push(Change::Adopt(record.clone()));
+        if record.account == account_of(&facts.accounts, &record.owner) {
+            let roots = CidBytes::of_list(&record.roots);
+            let pinned = covering::pinned_by(cluster, &record.owner, roots, record.is_single_block).await?;
+            changes.extend(awaiting(record.account, &record.owner, pinned));
+        }
+    }
+    commit(cluster, term, changes, 0).await?;
     Ok(ReportHoldsReply { recorded: recorded(cluster, call.peer_id(), &wanted).await? })
 }
 
@@ -200,6 +212,13 @@ pub async fn cancel(cluster: &Cluster, term: u64, id: u64, user: Option<&str>) -
     let Some(record) = record.filter(|record| account.is_none_or(|own| own == record.account)) else { return Ok(None) };
     commit(cluster, term, vec![ending(id, 0, UploadEnd::Cancelled)], 0).await?;
     Ok(Some(record))
+}
+
+/// Makes these pins replace the records within them that exist now.
+fn awaiting(account: u64, user: &str, pins: Vec<CidBytes>) -> Vec<Change> {
+    let change =
+        |cid: CidBytes| Change::AwaitPin(UploaderPin { account, user: user.to_owned(), cid: cid.into(), index: 0 });
+    pins.into_iter().map(change).collect()
 }
 
 fn ending(id: u64, up_to_index: u64, reason: UploadEnd) -> Change {
@@ -259,7 +278,7 @@ pub async fn within(cluster: &Cluster, call: WithinCall) -> Result<WithinReply> 
     if !account.map_or(!sums.of_accounts.is_empty(), |account| sums.of_accounts.contains_key(&account)) {
         return Ok(WithinReply { ids: Vec::new(), index });
     }
-    let search = covering::Search { dags: vec![root], account, ..covering::Search::default() };
+    let search = covering::Search { dags: vec![(root, index)], account, ..covering::Search::default() };
     let found = search.run(cluster, Instant::now() + SEARCH_TIME).await?;
     Ok(WithinReply { ids: found.records.into_iter().map(|(id, _)| id).collect(), index })
 }

@@ -1,6 +1,6 @@
 //! The leader ends the records whose time is over, whose user or peer is removed, or that a pin has replaced.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -157,14 +157,15 @@ enum Unstored {
     Ask,
 }
 
-/// Ends the records of one account that lie within those of its awaited pins that have their minimum number of complete
-/// copies. Returns false if a pin is left that is about to have them.
+/// Ends the records of one account that lie within a later one of its awaited pins, if that has its minimum number of
+/// complete copies. Returns false if a pin is left that is about to have them.
 async fn end_pinned(cluster: &Cluster, term: u64, awaited: &[UploaderPin], unstored: Unstored) -> Result<bool> {
     let Some(UploaderPin { account, user, .. }) = awaited.first() else { return Ok(true) };
     // A record that changes after the pins were read may belong to an upload that has followed their removal.
     let index = cluster.state.applied_index();
     let has_records = cluster.state.unpinned_sums().of_accounts.contains_key(account);
-    let cids: Vec<CidBytes> = awaited.iter().map(|pin| pin.cid().clone()).collect();
+    let awaited_at: HashMap<CidBytes, u64> = awaited.iter().map(|pin| (pin.cid().clone(), pin.index)).collect();
+    let cids: Vec<CidBytes> = awaited_at.keys().cloned().collect();
     let mut pins = cluster.state.get_many(&cids).await.map_err(unreadable)?;
     pins.retain(|_, pin| has_records && Requests::without_labels(pin).of_user(user).next().is_some());
 
@@ -176,7 +177,7 @@ async fn end_pinned(cluster: &Cluster, term: u64, awaited: &[UploaderPin], unsto
     for Awaited { pin, .. } in asked.iter().zip(are_complete).filter_map(|(asked, is)| is.then_some(asked)) {
         let is_direct = Requests::without_labels(pin).of_user(user).all(|request| request.is_direct());
         let list = if is_direct { &mut search.blocks } else { &mut search.dags };
-        list.push(cid_from_bytes(&pin.cid)?);
+        list.push((cid_from_bytes(&pin.cid)?, awaited_at[pin.cid()]));
         complete.insert(pin.cid());
     }
 

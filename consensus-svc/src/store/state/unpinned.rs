@@ -209,10 +209,11 @@ impl State {
         self.select_messages(sqlx::query(sql).bind(seconds).bind(PAGE as i64)).await
     }
 
-    /// Returns the ID of each record that has one of these root keys, with that key.
-    pub async fn records_with_roots(&self, keys: Vec<u64>) -> Result<Vec<(u64, u64)>> {
-        let sql = "SELECT upload, r.root FROM json_each(?) j CROSS JOIN upload_roots r ON r.root = j.value";
-        let rows = self.select(sqlx::query(sql).bind(list(keys))).await?;
+    /// Returns the ID of each record of one account or of all that has one of these root keys, with that key.
+    pub async fn records_with_roots(&self, keys: Vec<u64>, account: Option<u64>) -> Result<Vec<(u64, u64)>> {
+        let sql = "SELECT upload, r.root FROM json_each(?1) j CROSS JOIN upload_roots r ON r.root = j.value
+            WHERE ?2 IS NULL OR ?2 = (SELECT account FROM uploads WHERE id = upload)";
+        let rows = self.select(sqlx::query(sql).bind(list(keys)).bind(account.map(u64::cast_signed))).await?;
         rows.iter()
             .map(|row| Ok((field::<i64>(row, 0)?.cast_unsigned(), field::<i64>(row, 1)?.cast_unsigned())))
             .collect()
