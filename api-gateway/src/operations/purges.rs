@@ -38,13 +38,9 @@ impl Operations {
         let mut space = self.cluster.space().max_decoding_message_size(MAX_MESSAGE_BYTES);
         let search = WithinCall { cid: cid.to_bytes(), user: uploader.map(str::to_owned) };
         let within = call("find the uploads of the content", WRITE_DEADLINE, space.within(search)).await?;
-        let mut may_lack_pin = !within.ids.is_empty() && owner.is_none_or(|owner| Some(owner) == uploader);
-        if may_lack_pin && user.viewer().tenant().is_some() {
-            // A tenant must not learn what is in the content of others. A silent peer may have the tenant's upload of it.
-            let replies = self.keepers(user, cid).await;
-            let has_silent = replies.len() < self.cluster.view().peerset.storing().count();
-            may_lack_pin = has_silent || replies.iter().any(|reply| !reply.uploads.is_empty());
-        }
+        // A tenant must not learn what is in the content of others.
+        let has_uploads = if user.viewer().tenant().is_some() { within.has_root } else { !within.ids.is_empty() };
+        let may_lack_pin = has_uploads && owner.is_none_or(|owner| Some(owner) == uploader);
         let uploader = may_lack_pin.then(|| uploader.unwrap_or(user.name()));
         let purged = match self.purge_requests(user, cid, owner, uploader, request_key).await {
             Err(mut error) if error.code == Code::NotFound => {
@@ -69,12 +65,13 @@ impl Operations {
         if !within.ids.is_empty() {
             audit::record(user, "end the uploads within", &cid.to_string(), &ended);
         }
+        let is_unsure = ended.is_err() || within.is_cut;
         let notes = [
             purged.warning,
             self.purge_uploads(user, owners).await,
-            ended.unwrap_or_else(|_| {
-                "uploads without a pin may still have the content; see `ctl uploads ls`".to_owned()
-            }),
+            ended.unwrap_or_default(),
+            if is_unsure { "uploads without a pin may still have the content; see `ctl uploads ls`" } else { "" }
+                .to_owned(),
             self.keepers_note(user, cid, &within.ids).await,
         ];
         let notes: Vec<String> = notes.into_iter().filter(|note| !note.is_empty()).collect();
@@ -120,8 +117,8 @@ impl Operations {
         Ok(format!("ended {} without a pin", count(within.ids.len(), "upload")))
     }
 
-    /// Asks the peers for the pins and uploads that have a block. A tenant learns only of the own.
-    async fn keepers(&self, user: &User, cid: &Cid) -> Vec<KeepersReply> {
+    /// Names a pin or an upload that has the root of the purged content among its blocks. A tenant learns only of the own.
+    async fn keepers_note(&self, user: &User, cid: &Cid, ended: &[u64]) -> String {
         let request = KeepersCall { cid: cid.to_bytes(), user: user.viewer().tenant().map(str::to_owned) };
         let view = self.cluster.view();
         let asked = view.peerset.storing().map(|peer| {
@@ -129,12 +126,7 @@ impl Operations {
             let request = request.clone();
             async move { call("find what keeps the content", KEEPERS_DEADLINE, holdings.keepers(request)).await }
         });
-        join_all(asked).await.into_iter().flatten().collect()
-    }
-
-    /// Names a pin or an upload that has the root of the purged content among its blocks.
-    async fn keepers_note(&self, user: &User, cid: &Cid, ended: &[u64]) -> String {
-        let replies = self.keepers(user, cid).await;
+        let replies: Vec<KeepersReply> = join_all(asked).await.into_iter().flatten().collect();
         let mut pins = replies.iter().flat_map(|reply| &reply.pins).filter_map(|pin| cid_from_bytes(pin).ok());
         let keeper = match (
             pins.find(|pin| pin != cid),

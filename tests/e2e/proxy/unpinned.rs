@@ -292,3 +292,19 @@ async fn a_pin_ends_no_upload_that_came_after_it() {
     assert_eq!(records(&cluster).await.iter().map(|record| &record["roots"][0]).collect::<Vec<_>>(), [&file]);
     assert!(is_served(&cluster, &file).await);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_peer_does_not_let_a_tenant_find_out_what_a_foreign_folder_has() {
+    let cluster = add_tenants(start_peers(2, one_copy()).await).await;
+    let [file, folder] = add_folder(&Rpc(&cluster, EVE), 1).await;
+    let keeper = records(&cluster).await[0]["peers"][0].as_str().unwrap().to_owned();
+    Rpc(&cluster, BOB).add(&format!("pin=false&user-allocations={keeper}"), 1, 100_000).await.unwrap();
+    let other = 1 - cluster.index_of(&keeper.parse().unwrap());
+    cluster.peer(other).service(ServiceKind::Connector).unwrap().kill().await;
+
+    assert_ne!(cluster.run_ctl(0, &[AS_BOB, "pin", "rm", "--purge", &folder]).await.0, 0);
+
+    assert_eq!(records(&cluster).await.len(), 2);
+    ctl(&cluster, 0, &[AS_BOB, "pin", "rm", "--purge", &file], "").await;
+    assert_eq!(records(&cluster).await.len(), 1);
+}

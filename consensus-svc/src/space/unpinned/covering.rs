@@ -49,12 +49,17 @@ pub struct Found {
     pub records: Vec<(u64, u64)>,
     /// Whether each DAG has been listed by a peer that has all of it.
     pub is_exhaustive: bool,
+    /// Whether the search has stopped at its limit of time or of records.
+    pub is_cut: bool,
+    /// Whether the root of a DAG is a root of one of the records.
+    pub has_root: bool,
 }
 
 impl Search<'_> {
     pub async fn run(&self, cluster: &Cluster, deadline: Instant) -> Result<Found> {
         let mut unlisted: HashSet<u32> = (0..self.dags.len() as u32).collect();
-        let own_keys: Vec<u64> = self.dags.iter().map(|(cid, _)| root_key(cid)).collect();
+        let own_keys: HashSet<u64> =
+            self.dags.iter().flat_map(|(cid, _)| [root_key(cid), root_key(&as_raw(cid))]).collect();
         let of_dags = self.dags.iter().map(|(cid, index)| (root_key(cid), *index));
         let of_blocks = self.dags.iter().chain(&self.blocks).map(|(cid, index)| (root_key(&as_raw(cid)), *index));
         let mut reached = Reached::new();
@@ -85,14 +90,16 @@ impl Search<'_> {
         }
         drop(replies);
 
-        let mut found = Found { is_exhaustive: unlisted.is_empty(), ..Found::default() };
+        let is_cut = !unlisted.is_empty() && (reached.len() >= MAX_FOUND || Instant::now() >= deadline);
+        let mut found = Found { is_exhaustive: unlisted.is_empty(), is_cut, ..Found::default() };
         let ids: Vec<u64> = reached.keys().copied().collect();
         for some in ids.chunks(RECORDS_AT_ONCE) {
             for record in cluster.state.records(some.iter().copied()).await.map_err(unreadable)? {
                 let keys = &reached[&record.id];
-                let has_root =
-                    self.counts_any_root && record.is_closed && own_keys.iter().any(|key| keys.contains_key(key));
-                if has_root || self.covers(cluster, &record, keys).await? {
+                let has_root = keys.keys().any(|key| own_keys.contains(key));
+                if (has_root && self.counts_any_root && record.is_closed) || self.covers(cluster, &record, keys).await?
+                {
+                    found.has_root |= has_root;
                     found.records.push((record.id, record.kept_bytes));
                 }
             }

@@ -276,11 +276,11 @@ pub async fn within(cluster: &Cluster, call: WithinCall) -> Result<WithinReply> 
     let account = call.user.as_deref().map(|user| account_of(&cluster.state.facts().accounts, user));
     let sums = cluster.state.unpinned_sums();
     if !account.map_or(!sums.of_accounts.is_empty(), |account| sums.of_accounts.contains_key(&account)) {
-        return Ok(WithinReply { ids: Vec::new(), index });
+        return Ok(WithinReply { index, ..WithinReply::default() });
     }
     let search = covering::Search { dags: vec![(root, index)], account, ..covering::Search::default() };
-    let found = search.run(cluster, Instant::now() + SEARCH_TIME).await?;
-    Ok(WithinReply { ids: found.records.into_iter().map(|(id, _)| id).collect(), index })
+    let covering::Found { records, has_root, is_cut, .. } = search.run(cluster, Instant::now() + SEARCH_TIME).await?;
+    Ok(WithinReply { ids: records.into_iter().map(|(id, _)| id).collect(), index, has_root, is_cut })
 }
 
 pub async fn ended_holds(cluster: &Cluster) -> Result<EndedHoldsReply> {
