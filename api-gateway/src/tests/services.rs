@@ -384,7 +384,7 @@ impl Tracker for Connector {
     async fn gc(&self, _: Request<connector::GcCall>) -> Answer<Self::GcStream> {
         let cid = Cid::try_from("bafkqaaa").unwrap().to_bytes();
         let keys = vec![connector::GcKey { cid, error: String::new() }];
-        Ok(Response::new(stream::iter([Ok(connector::GcReply { keys })]).boxed()))
+        Ok(Response::new(stream::iter([Ok(connector::GcReply { keys, note: String::new() })]).boxed()))
     }
 
     async fn swarm_peers(&self, _: Request<connector::SwarmPeersCall>) -> Answer<connector::SwarmPeersReply> {

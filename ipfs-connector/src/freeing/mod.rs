@@ -85,26 +85,30 @@ impl Collector {
     }
 
     /// Starts a garbage collection. It needs no leader, so that it can free a disk on which consensus-svc has failed.
-    pub async fn collect(&self) -> Result<GcEvents> {
+    /// Also returns a note about the kept uploads that stay, which is usually empty.
+    pub async fn collect(&self) -> Result<(String, GcEvents)> {
         self.compare_holds().await;
-        if self.tracker.node.embedded().is_none() {
+        let Some(node) = self.tracker.node.embedded() else {
             // Without a leader, they stay until the next collection.
-            let _ = tokio::time::timeout(COMPARE_DEADLINE, self.holds.end_kept_leases()).await;
-        }
-        let first = self.keep_for_operator().await?;
-        let Some(node) = self.tracker.node.embedded() else { return Ok(self.tracker.node.gc(first.roots)) };
+            let _ = self.holds.end_kept_leases().await;
+            return Ok((String::new(), self.tracker.node.gc(self.keep_for_operator().await?.roots)));
+        };
+        self.keep_for_operator().await?;
         // On a full disk, the collection must free some space first.
-        let failure = self.release_kept().await.err();
-        let failure = failure.map(|error| {
-            NodeError::Other(format!("the uploads without a pin stay until the next collection: {error}"))
-        });
+        let (note, failure) = match self.release_kept().await {
+            Ok(note) => (note, None),
+            Err(error) => {
+                let why = format!("the uploads without a pin stay until the next collection: {error}");
+                (String::new(), Some(NodeError::Other(why)))
+            }
+        };
         let collector = self.clone();
         let keeps = keeps(move || {
             let collector = collector.clone();
             async move { collector.keep_for_operator().await }
         });
         self.compare_holds().await;
-        Ok(node.collect(keeps, Goal::Everything).chain(stream::iter(failure.map(Err))).boxed())
+        Ok((note, node.collect(keeps, Goal::Everything).chain(stream::iter(failure.map(Err))).boxed()))
     }
 
     /// Goes on in the background if it takes long, as it does without a leader.

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use ipfs_node::{Release, Remainder, Stage};
+use ipfs_node::{Hold, Release, Remainder, Stage};
 use parking_lot::Mutex;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::phrases::count;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::requests::Requests;
 use pinfold_common::model::reservation::as_raw;
@@ -116,12 +117,14 @@ async fn read_table(tracker: &Tracker) -> Result<Vec<UnstoredPin>> {
 }
 
 impl Collector {
-    /// Ends the kept uploads, except those that an unfinished pin may need in a way that this peer cannot see.
-    pub(super) async fn release_kept(&self) -> Result<()> {
+    /// Ends the kept uploads, except those that an unfinished pin may need in a way that this peer cannot see. Returns
+    /// a note about these.
+    pub(super) async fn release_kept(&self) -> Result<String> {
         let table = &self.holds.table;
         // Without a leader, an upload that has become a kept one stays until the next collection.
-        let _ = timeout(ASK_DEADLINE, self.holds.learn_expiries()).await;
+        let _ = self.holds.learn_expiries().await;
         let mut spared = None;
+        let mut staying = 0;
         for stage in Stage::UNPINNED {
             let mut pages = table.pages(stage);
             while let Some(mut page) = pages.next().await? {
@@ -129,14 +132,19 @@ impl Collector {
                 if spared.is_none() && !page.is_empty() {
                     spared = Some(self.users_with_unseen_links().await?);
                 }
-                page.retain(|hold| spared.as_ref().is_some_and(|spared| !spared.contains(&hold.user)));
+                let is_spared = |hold: &mut Hold| spared.as_ref().is_none_or(|spared| spared.contains(&hold.user));
+                staying += page.extract_if(.., is_spared).count();
                 table.end(&page.iter().map(|hold| hold.id).collect::<Vec<_>>(), Release::Unpinned).await?;
             }
         }
-        if let Some(users) = spared.filter(|users| !users.is_empty()) {
-            tracing::warn!(?users, "the uploads of these users stay, because their unfinished pins may need them");
+        if staying == 0 {
+            return Ok(String::new());
         }
-        Ok(())
+        let uploads = count(staying, "upload");
+        Ok(format!(
+            "spared {uploads} without a pin, because unfinished pins of the same users may need the blocks; \
+             see `ctl status --filter error,queued,pinning`"
+        ))
     }
 
     /// The users of the pins of which this peer lacks blocks, while another one may have their roots.

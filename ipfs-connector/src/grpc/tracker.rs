@@ -315,7 +315,12 @@ async fn fail(replies: &Replies, error: ConnectorError) {
 
 async fn collect(shared: &Shared, replies: &mpsc::Sender<Result<GcReply, Status>>) {
     let mut events = match shared.collector.collect().await {
-        Ok(events) => events.ready_chunks(CHUNK),
+        Ok((note, events)) => {
+            if !note.is_empty() {
+                let _ = replies.send(Ok(GcReply { keys: Vec::new(), note })).await;
+            }
+            events.ready_chunks(CHUNK)
+        }
         Err(error) => {
             // Sending fails only if the caller has disconnected.
             let _ = replies.send(Err(error.into())).await;
@@ -332,7 +337,7 @@ async fn collect(shared: &Shared, replies: &mpsc::Sender<Result<GcReply, Status>
                 Err(error) => failure = Some(error),
             }
         }
-        if !keys.is_empty() && replies.send(Ok(GcReply { keys })).await.is_err() {
+        if !keys.is_empty() && replies.send(Ok(GcReply { keys, note: String::new() })).await.is_err() {
             return;
         }
         if let Some(error) = failure {

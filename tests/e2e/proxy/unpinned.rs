@@ -308,3 +308,17 @@ async fn a_silent_peer_does_not_let_a_tenant_find_out_what_a_foreign_folder_has(
     ctl(&cluster, 0, &[AS_BOB, "pin", "rm", "--purge", &file], "").await;
     assert_eq!(records(&cluster).await.len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_collection_says_which_uploads_it_has_spared() {
+    let cluster = start_peers(2, one_copy()).await;
+    let rpc = Rpc(&cluster, ANN);
+    let kept = rpc.add(&format!("pin=false&user-allocations={}", cluster.peer(0).peer_id), 1, 1000).await.unwrap();
+    cluster.rest(0).post(&format!("/pins/{}", content::absent_cid(1))).await;
+    cluster.peer(1).service(ServiceKind::Connector).unwrap().kill().await;
+
+    let (code, _, notes) = cluster.run_ctl(0, &["ipfs", "gc", "--local"]).await;
+
+    assert!(code == 0 && notes.contains("1 upload without a pin, because unfinished pins"), "{notes}");
+    assert!(rpc.has(&kept).await);
+}

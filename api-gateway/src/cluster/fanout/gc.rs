@@ -106,7 +106,7 @@ fn collect(cluster: &Cluster, peer: PeerInfo) -> BoxStream<'static, Event> {
 }
 
 fn message(empty: &api::CollectGarbageReply, chunk: GcReply) -> api::CollectGarbageReply {
-    let mut reply = empty.clone();
+    let mut reply = api::CollectGarbageReply { note: chunk.note, ..empty.clone() };
     for key in chunk.keys {
         if key.cid.is_empty() {
             reply.errors.push(key.error);

@@ -35,6 +35,9 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: IpfsGc) -> Outc
     let mut parts: BTreeMap<String, RepoGcJson> = BTreeMap::new();
     let mut last_report = Instant::now();
     while let Some(reply) = replies.message().await? {
+        if !reply.note.is_empty() {
+            output::note(format_args!("{} has {}", reply.peername, reply.note));
+        }
         merge(&mut parts, reply)?;
         if last_report.elapsed() >= PROGRESS_INTERVAL {
             last_report = Instant::now();
