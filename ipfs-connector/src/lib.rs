@@ -269,6 +269,7 @@ async fn run_with(
     let hold_table = hold_table::Table::open(node.embedded().cloned(), &folder)?;
     let consensus = channels.to(ServiceKind::Consensus, &own, &config.consensus);
     let (queue, queue_task) = tracker::queue::create(tracker::queue::Dependencies {
+        own,
         store: store.clone(),
         node: node.clone(),
         holds: hold_table.clone(),

@@ -285,6 +285,7 @@ mod tests {
         let consensus = tonic::transport::Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
         // Do not run the queue's task, so that all pins stay queued.
         let (queue, _) = queue::create(queue::Dependencies {
+            own: pinfold_common::PeerId::random(),
             store: store.clone(),
             node: node.clone(),
             holds: crate::hold_table::Table::open(None, folder).unwrap(),

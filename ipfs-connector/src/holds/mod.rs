@@ -5,7 +5,6 @@
 //! takes its place while a member has 0.5.0.
 
 pub mod contents;
-mod displacing;
 mod previous;
 mod records;
 mod review;
@@ -105,7 +104,7 @@ impl Holds {
             }
         };
         match self.table.embedded() {
-            Some(node) => tokio::join!(comparing, self.review(node), self.displace_for_pins(node)).0,
+            Some(node) => tokio::join!(comparing, self.review(node)).0,
             None => comparing.await,
         }
     }

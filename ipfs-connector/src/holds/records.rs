@@ -17,8 +17,9 @@ use pinfold_proto::types::{Reservation, UploadEnd};
 
 use super::{CALL_DEADLINE, Holds, Progress};
 use crate::error::Result;
-use crate::hold_table::{record_of, with_record};
+use crate::hold_table::{hold_of_upload, record_of, with_record};
 use crate::tracker::currency::log_name;
+use crate::tracker::displacing::end_displaced;
 
 /// The mark in the store that stands for the log with which its holds were last compared. It is 0 in a new store and
 /// after a rebuild, when holds may be missing.
@@ -27,10 +28,6 @@ const LOG_MARK: &str = "holds_of_log";
 const GATEWAY_SECONDS: i64 = 15;
 /// Maximum number of holds in one report. A record may have 40 kB.
 const REPORTED_AT_ONCE: usize = 64;
-
-pub(super) fn hold_of_upload(hold: &Hold) -> HoldOfUpload {
-    HoldOfUpload { hold: hold.id, upload: record_of(hold).id }
-}
 
 impl Holds {
     /// Whether no hold is missing because of a rebuild.
@@ -82,8 +79,7 @@ impl Holds {
             let ids_for = |reasons: &[UploadEnd]| -> Vec<u64> {
                 reply.holds.iter().filter(|ended| reasons.contains(&ended.reason())).map(|ended| ended.hold).collect()
             };
-            self.note_displaced(&ids_for(&[UploadEnd::Displaced])).await?;
-            self.table.end(&ids_for(&[UploadEnd::Displaced]), Release::Unwanted).await?;
+            end_displaced(&self.table, &ids_for(&[UploadEnd::Displaced])).await?;
             self.table.end(&ids_for(&[UploadEnd::Expired]), Release::Expired).await?;
             self.table.end(&ids_for(&[UploadEnd::Cancelled, UploadEnd::Replaced]), Release::Unpinned).await?;
 

@@ -9,9 +9,10 @@ use pinfold_common::model::reservation::UNPINNED_SECONDS;
 use pinfold_proto::connector::UnpinnedContent;
 use tokio::time::Instant;
 
-use super::{Holds, displacing};
+use super::Holds;
 use crate::error::Result;
 use crate::hold_table::record_of;
+use crate::tracker::displacing;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 /// A review rests at least this many times as long as it has worked.

@@ -17,11 +17,11 @@ use tokio::time::Instant;
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 
-use super::LOOK_UP_DEADLINE;
 use super::meter::{self, Meter};
 use super::running::StopReason;
 use super::scheduler::{EndedAttempt, Event, Start};
 use super::worker::Worker;
+use super::{LOOK_UP_DEADLINE, displacing};
 use crate::node::{NodeError, PinAdd, PinEvent, PinEvents, PinProgress, PinState};
 use crate::tracker::plan::item::{Fetched, Item, Operation, Ownership, PriorityClass};
 use crate::tracker::plan::operation::Outcome;
@@ -102,9 +102,18 @@ async fn pin(worker: &Worker, item: &Item, cid: Cid, fetched: &mut Fetched) -> R
         meter.report(0, false).await?;
     }
 
-    let outcome = match start_pin(worker, item, cid).await {
-        Ok(events) => follow(worker, item, events, fetched, &mut meter).await?,
-        Err(error) => worker.failure(error).await,
+    let outcome = loop {
+        let outcome = match start_pin(worker, item, cid).await {
+            Ok(events) => follow(worker, item, events, fetched, &mut meter).await?,
+            Err(error) => worker.failure(error).await,
+        };
+        if !matches!(outcome, Outcome::Failed { reason: Reason::DiskFull, .. }) || item.keeps_only_root() {
+            break outcome;
+        }
+        let made = displacing::make_room(worker, &cid).await;
+        if !made.inspect_err(|error| tracing::debug!(%error, "the uploads without a pin stay")).unwrap_or(false) {
+            break outcome;
+        }
     };
     if outcome == Outcome::Pinned {
         worker.sizes.record_pinned(cid, item.mode, fetched.bytes);

@@ -7,6 +7,7 @@ mod attempt;
 pub mod causes;
 pub mod check;
 pub mod currency;
+pub mod displacing;
 pub mod follow;
 pub mod gc_mode;
 mod hashed;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::PeerId;
 use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::idle::doze;
 use pinfold_common::ids::cid_from_bytes;
@@ -59,6 +60,7 @@ pub struct Queue {
 }
 
 pub struct Dependencies {
+    pub own: PeerId,
     pub store: Store,
     pub node: Arc<dyn IpfsNode>,
     pub holds: crate::hold_table::Table,
@@ -151,6 +153,7 @@ pub struct QueueTask {
 /// Creates the task and its handle.
 pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
     let Dependencies {
+        own,
         store,
         node,
         holds,
@@ -180,6 +183,7 @@ pub fn create(dependencies: Dependencies) -> (Queue, QueueTask) {
     let look_ups = Semaphore::new(look_up::MAX_LOOK_UPS);
     let repairs = RepairAttempts::new(node.clone(), wanted);
     let worker = Worker {
+        own,
         holds,
         store,
         node,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::PeerId;
 use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::types::Reason;
@@ -36,6 +37,7 @@ pub enum Message {
 }
 
 pub struct Worker {
+    pub own: PeerId,
     pub store: Store,
     pub node: Arc<dyn IpfsNode>,
     pub holds: crate::hold_table::Table,

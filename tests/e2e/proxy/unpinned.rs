@@ -85,9 +85,9 @@ async fn a_pin_displaces_the_oldest_upload_only_if_its_minimum_needs_that() {
     let cid = added.trim();
     assert!(rpc.has(&old).await && rpc.has(&new).await);
 
-    ctl(&cluster, 0, &["pin", "add", "--no-status", "--replication=2", cid], "").await;
+    let (code, _, notes) = cluster.run_ctl(0, &["pin", "add", "--wait", "--replication=2", cid]).await;
 
-    crate::pinning::settled(&cluster, 0, cid, 2).await;
+    assert!(code == 0 && !notes.contains("full"), "{notes}");
     wait_for_finding(&cluster, "unpinned-displaced").await;
     assert!(!rpc.has(&old).await && rpc.has(&new).await);
 }
