@@ -17,6 +17,8 @@ use super::{Outcome, View, reservations};
 
 /// Begins the names of the settings that mark removed accounts until their last record has ended.
 const REMOVED_ACCOUNT: &str = "uploads.removed.";
+/// The setting with the Unix time at which a removed peer last took the only copy of a kept upload.
+pub const DEPARTED_AT: &str = "uploads.departed_at";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {

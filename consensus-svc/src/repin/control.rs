@@ -22,6 +22,7 @@ use super::plan::{AWAITED, BYTES_PER_SECOND, Holders, PAUSED, PINS_PER_SECOND, R
 use super::{Repin, balancing, moving};
 use crate::cluster::{Origin, Retry, unreadable};
 use crate::pinset::PeerTable;
+use crate::pinset::unpinned::DEPARTED_AT;
 
 /// Maximum number of pins in one answer that lists pins with too few copies.
 const MAX_LISTED: usize = 1000;
@@ -71,6 +72,7 @@ fn local_status(repin: &Repin) -> RepinStatusReply {
         bytes_per_second: repin.bytes_per_second(),
         mean_item_bytes: repin.mean_item_bytes(),
         missing: status.missing,
+        uploads_departed_seconds: facts.settings.get(DEPARTED_AT).and_then(|time| time.parse().ok()).unwrap_or(0),
     }
 }
 

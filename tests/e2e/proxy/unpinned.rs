@@ -322,3 +322,15 @@ async fn a_collection_says_which_uploads_it_has_spared() {
     assert!(code == 0 && notes.contains("1 upload without a pin, because unfinished pins"), "{notes}");
     assert!(rpc.has(&kept).await);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_tells_of_the_uploads_that_have_left_with_a_removed_peer() {
+    let cluster = start_peers(2, one_copy()).await;
+    let leaving = cluster.peer(1).peer_id.to_string();
+    Rpc(&cluster, ANN).add(&format!("pin=false&user-allocations={leaving}"), 1, MB).await.unwrap();
+
+    let (code, _, notes) = cluster.run_ctl(0, &["peers", "rm", &leaving]).await;
+
+    assert!(code == 0 && notes.contains("the only copy of 1 upload"), "{notes}");
+    wait_for_finding(&cluster, "unpinned-departed").await;
+}

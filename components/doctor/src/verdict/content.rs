@@ -11,6 +11,21 @@ use crate::finding::{Finding, Severity, list};
 
 /// Maximum number of CIDs that a finding names.
 const MAX_NAMED: usize = 3;
+const WEEK_SECONDS: i64 = 7 * 24 * 3600;
+
+/// Tells for a week of the uploads without a pin whose only peer has been removed.
+pub fn departed_uploads(seconds: i64, now: Timestamp) -> Option<Finding> {
+    let time = Timestamp::from_seconds(seconds);
+    (seconds > 0 && now.seconds < seconds + WEEK_SECONDS).then(|| {
+        Finding::new(
+            Severity::Advice,
+            "unpinned-departed",
+            format!("Uploads without a pin have left the cluster with a removed peer, last at {time}."),
+            "Only pins move to other peers. The content is back if a new peer has got the disk of the removed one.",
+            "`ctl uploads ls` lists what is left. If you need the rest, upload it again with a pin.",
+        )
+    })
+}
 
 pub fn findings(counted: &ReplicationReply, now: Timestamp) -> Vec<Finding> {
     let mut findings = Vec::new();

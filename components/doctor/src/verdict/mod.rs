@@ -164,6 +164,8 @@ fn judge_pins(facts: &Facts, verdict: &mut Verdict) {
         }
     }
     verdict.add(Source::Pins, repairs.and_then(repairs::halted));
+    let departed_seconds = repairs.map_or(0, |repairs| repairs.uploads_departed_seconds);
+    verdict.add(Source::Pins, content::departed_uploads(departed_seconds, facts.own.now));
 }
 
 fn judge_members(facts: &Facts, verdict: &mut Verdict) {

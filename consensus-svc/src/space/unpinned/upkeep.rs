@@ -8,20 +8,22 @@ use pinfold_common::Result;
 use pinfold_common::idle::doze;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::requests::Requests;
+use pinfold_common::model::reservation::is_kept;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::HoldOfUpload;
 use pinfold_proto::ids::CidBytes;
-use pinfold_proto::storage::UploaderPin;
+use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::upload_change::Change;
-use pinfold_proto::types::{UploadEnd, UploadPosition};
+use pinfold_proto::storage::{Setting, UploaderPin};
+use pinfold_proto::types::{Reservation, UploadCopy, UploadEnd, UploadPosition};
 use tokio::time::{Instant, sleep};
 
 use super::covering::Search;
 use super::{commit, ending, ending_copy};
 use crate::cluster::{Cluster, unreadable};
 use crate::copies::{self, Awaited};
-use crate::pinset::unpinned::removed_accounts;
+use crate::pinset::unpinned::{DEPARTED_AT, removed_accounts};
 use crate::space::limits::account;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -107,15 +109,19 @@ async fn forget_removed_peers(cluster: &Cluster, term: u64) -> Result<()> {
         let Some(last) = records.last() else { return Ok(()) };
         after = Some(UploadPosition { started_seconds: last.started_seconds, id: last.id });
         let facts = cluster.state.facts();
+        let is_gone = |copy: &&UploadCopy| facts.peers.member(copy.peer_id()).is_none();
         let mut ends = Vec::new();
         for record in &records {
-            for copy in record.copies.iter().filter(|copy| facts.peers.member(copy.peer_id()).is_none()) {
+            for copy in record.copies.iter().filter(is_gone) {
                 let hold = HoldOfUpload { hold: copy.hold, upload: record.id };
                 ends.push(ending_copy(copy.peer_id(), &hold, UploadEnd::Reported));
             }
         }
-        if !ends.is_empty() {
-            tracing::warn!(copies = ends.len(), "uploads without a pin have left the cluster with a removed peer");
+        let is_lost = |record: &Reservation| is_kept(record) && record.copies.iter().all(|copy| is_gone(&copy));
+        if records.iter().any(is_lost) {
+            tracing::warn!("uploads without a pin have left the cluster with a removed peer");
+            let setting = Setting { key: DEPARTED_AT.to_owned(), value: Timestamp::now().seconds.to_string() };
+            cluster.propose(term, Kind::Setting(setting)).await?;
         }
         commit(cluster, term, ends, 0).await?;
     }
