@@ -158,10 +158,11 @@ pub async fn expire(cluster: Arc<Cluster>, shutdown: Shutdown) {
 }
 
 /// Deletes the reservations that 0.5.0 has made for blocks without a pin, once the peers replace them with records.
+/// A cancelled one stays until its peer has heard of it.
 async fn delete_for_blocks(cluster: &Cluster, term: u64) -> Result<()> {
     let facts = cluster.state.facts();
     let has_records = versions::all_have(&facts.peers, versions::UNPINNED_UPLOADS);
-    let left = facts.reservations.values().filter(|one| has_records && is_finished(one));
+    let left = facts.reservations.values().filter(|one| has_records && is_finished(one) && !one.cancelled);
     let changes: Vec<_> = left.map(|one| replacing(one.id, Some(one), None)).collect();
     commit(cluster, term, changes).await
 }

@@ -17,7 +17,7 @@ use pinfold_common::model::reservation::{MAX_RECORDED_ROOTS, UNPINNED_SECONDS, h
 use pinfold_common::rpc::channel::call;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::{ReserveBlocksCall, ReserveReply};
-use pinfold_proto::types::Reservation;
+use pinfold_proto::types::{Reservation, ReservationsCall};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -171,6 +171,11 @@ impl Holds {
 
     /// Gives the holds what they need to claim their records. The leader finds their accounts.
     pub(super) async fn take_over(&self) -> Result<()> {
+        let listed = call("list the uploads", CALL_DEADLINE, self.space().reservations(ReservationsCall {})).await?;
+        for cancelled in listed.reservations.iter().filter(|one| one.cancelled && one.peer_id == self.own.to_bytes()) {
+            self.reserve(&cancelled.owner, ReserveBlocksCall::default(), CALL_DEADLINE).await?;
+        }
+
         let mut pages = self.table.pages(Stage::Unrecorded);
         while let Some(page) = pages.next().await? {
             let mut described = Vec::new();

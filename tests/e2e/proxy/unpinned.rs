@@ -1,10 +1,14 @@
 //! Uploads without a pin, where they meet other features.
 
+use ::ctl::local::cluster::Ipfs;
 use pinfold_common::config::Overrides;
 use pinfold_common::security::tls::ServiceKind;
+use pinfold_proto::consensus::space_client::SpaceClient;
+use pinfold_proto::consensus::{CancelCall, ReserveBlocksCall};
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::eventually;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster};
+use pinfold_tests::clock::{self, ShiftableClocks};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, internal_channel};
 use pinfold_tests::content;
 use pinfold_tests::stored::{self, Damage};
 use serde_json::{Value, json};
@@ -136,6 +140,115 @@ async fn a_pin_goes_to_the_peer_that_has_its_upload_and_ends_the_record() {
 
     assert_eq!(pin["allocations"], keepers);
     eventually("the end of the record", || async { records(&cluster).await.is_empty() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_ends_no_upload_that_came_after_it() {
+    let cluster = start(Vec::new()).await;
+    let rpc = Rpc(&cluster, ANN);
+    let [_, folder] = add_folder(&rpc, 1).await;
+    let [_, later_folder] = add_folder(&rpc, 2).await;
+    cluster.rest(0).post(&format!("/pins/{folder}")).await;
+    let file = rpc.add("pin=false", 1, 100_000).await.unwrap();
+    cluster.rest(0).post(&format!("/pins/{later_folder}")).await;
+
+    eventually("the end of the folders' records", || async { records(&cluster).await.len() <= 1 }).await;
+
+    ctl(&cluster, 0, &["pin", "rm", "--wait", &folder], "").await;
+    assert_eq!(records(&cluster).await.iter().map(|record| &record["roots"][0]).collect::<Vec<_>>(), [&file]);
+    assert!(is_served(&cluster, &file).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_that_is_not_kept_ends_after_an_hour() {
+    let clocks = ShiftableClocks::compile();
+    let ipfs = Ipfs::Embedded { gateways: Vec::new() };
+    let cluster = TestCluster::start_programs(1, ipfs, Vec::new(), clocks.programs()).await;
+    let add = async |text: &str| {
+        let upload = Request::line("POST /add?no-pin=true").multipart(&[Part::file("f", text.as_bytes())]);
+        upload.send(&cluster.peer(0).api).await.unwrap().json()["cid"].clone()
+    };
+    add("older").await;
+    clock::shift(cluster.peer(0), 1800);
+    let newer = add("newer").await;
+
+    clock::shift(cluster.peer(0), 3700);
+
+    eventually("the expiry", || async { records(&cluster).await.len() < 2 }).await;
+    assert_eq!(records(&cluster).await[0]["roots"], json!([newer]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_tells_of_the_uploads_that_have_left_with_a_removed_peer() {
+    let cluster = start_peers(2, one_copy()).await;
+    let leaving = cluster.peer(1).peer_id.to_string();
+    Rpc(&cluster, ANN).add(&format!("pin=false&user-allocations={leaving}"), 1, MB).await.unwrap();
+
+    let (code, _, notes) = cluster.run_ctl(0, &["peers", "rm", &leaving]).await;
+
+    assert!(code == 0 && notes.contains("the only copy of 1 upload"), "{notes}");
+    wait_for_finding(&cluster, "unpinned-departed").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_peer_does_not_let_a_tenant_find_out_what_a_foreign_folder_has() {
+    let cluster = add_tenants(start_peers(2, one_copy()).await).await;
+    let [file, folder] = add_folder(&Rpc(&cluster, EVE), 1).await;
+    let keeper = records(&cluster).await[0]["peers"][0].as_str().unwrap().to_owned();
+    Rpc(&cluster, BOB).add(&format!("pin=false&user-allocations={keeper}"), 1, 100_000).await.unwrap();
+    let other = 1 - cluster.index_of(&keeper.parse().unwrap());
+    cluster.peer(other).service(ServiceKind::Connector).unwrap().kill().await;
+
+    assert_ne!(cluster.run_ctl(0, &[AS_BOB, "pin", "rm", "--purge", &folder]).await.0, 0);
+
+    assert_eq!(records(&cluster).await.len(), 2);
+    ctl(&cluster, 0, &[AS_BOB, "pin", "rm", "--purge", &file], "").await;
+    assert_eq!(records(&cluster).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_collection_says_which_uploads_it_has_spared() {
+    let cluster = start_peers(2, one_copy()).await;
+    let rpc = Rpc(&cluster, ANN);
+    let kept = rpc.add(&format!("pin=false&user-allocations={}", cluster.peer(0).peer_id), 1, 1000).await.unwrap();
+    cluster.rest(0).post(&format!("/pins/{}", content::absent_cid(1))).await;
+    cluster.peer(1).service(ServiceKind::Connector).unwrap().kill().await;
+
+    let (code, _, notes) = cluster.run_ctl(0, &["ipfs", "gc", "--local"]).await;
+
+    assert!(code == 0 && notes.contains("1 upload without a pin, because unfinished pins"), "{notes}");
+    assert!(rpc.has(&kept).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_of_the_previous_release_that_was_cancelled_gets_no_record() {
+    let cluster = with_tenants().await;
+    let mut list = String::new();
+    for (seed, user, login) in [(1, "bob", BOB), (2, "eve", EVE)] {
+        let cid = Rpc(&cluster, login).add("", seed, 1000).await.unwrap();
+        ctl(&cluster, 0, &[&format!("--basic-auth={user}:{user}-password"), "pin", "rm", "--wait", &cid], "").await;
+        list += &format!("{}\n", json!({"user": user, "is_charged": true, "bytes": 1000, "tops": [cid]}));
+    }
+    let peer = cluster.peer(0);
+    let connector = peer.service(ServiceKind::Connector).unwrap();
+    connector.kill().await;
+    std::fs::write(peer.folder.join("ipfs/unpinned.jsonl"), list).unwrap();
+    std::fs::write(peer.folder.join("ipfs/store.db.is-damaged"), "").unwrap();
+    // The leader soon deletes such a reservation, unless it is cancelled.
+    eventually("a cancelled reservation", || async {
+        let mut space = SpaceClient::new(internal_channel(peer, ServiceKind::Consensus));
+        let user = "bob".to_owned();
+        let blocks = ReserveBlocksCall { user, peer_id: peer.peer_id.to_bytes(), bytes: 1000, ..Default::default() };
+        space.reserve_blocks(blocks).await.unwrap();
+        let cancel = CancelCall { owner: Some("bob".to_owned()), ..Default::default() };
+        !space.cancel(cancel).await.unwrap().into_inner().reservations.is_empty()
+    })
+    .await;
+
+    connector.resume().await;
+
+    eventually("the takeover", || async { !records(&cluster).await.is_empty() }).await;
+    assert_eq!(records(&cluster).await.iter().map(|record| &record["owner"]).collect::<Vec<_>>(), ["eve"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -274,63 +387,4 @@ async fn an_upload_without_a_leader_gets_its_record_later() {
     let cluster = add_tenants(cluster).await;
 
     eventually("the record", || async { records(&cluster).await.iter().any(|one| one["roots"] == json!([cid])) }).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_pin_ends_no_upload_that_came_after_it() {
-    let cluster = start(Vec::new()).await;
-    let rpc = Rpc(&cluster, ANN);
-    let [_, folder] = add_folder(&rpc, 1).await;
-    let [_, later_folder] = add_folder(&rpc, 2).await;
-    cluster.rest(0).post(&format!("/pins/{folder}")).await;
-    let file = rpc.add("pin=false", 1, 100_000).await.unwrap();
-    cluster.rest(0).post(&format!("/pins/{later_folder}")).await;
-
-    eventually("the end of the folders' records", || async { records(&cluster).await.len() <= 1 }).await;
-
-    ctl(&cluster, 0, &["pin", "rm", "--wait", &folder], "").await;
-    assert_eq!(records(&cluster).await.iter().map(|record| &record["roots"][0]).collect::<Vec<_>>(), [&file]);
-    assert!(is_served(&cluster, &file).await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_silent_peer_does_not_let_a_tenant_find_out_what_a_foreign_folder_has() {
-    let cluster = add_tenants(start_peers(2, one_copy()).await).await;
-    let [file, folder] = add_folder(&Rpc(&cluster, EVE), 1).await;
-    let keeper = records(&cluster).await[0]["peers"][0].as_str().unwrap().to_owned();
-    Rpc(&cluster, BOB).add(&format!("pin=false&user-allocations={keeper}"), 1, 100_000).await.unwrap();
-    let other = 1 - cluster.index_of(&keeper.parse().unwrap());
-    cluster.peer(other).service(ServiceKind::Connector).unwrap().kill().await;
-
-    assert_ne!(cluster.run_ctl(0, &[AS_BOB, "pin", "rm", "--purge", &folder]).await.0, 0);
-
-    assert_eq!(records(&cluster).await.len(), 2);
-    ctl(&cluster, 0, &[AS_BOB, "pin", "rm", "--purge", &file], "").await;
-    assert_eq!(records(&cluster).await.len(), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_collection_says_which_uploads_it_has_spared() {
-    let cluster = start_peers(2, one_copy()).await;
-    let rpc = Rpc(&cluster, ANN);
-    let kept = rpc.add(&format!("pin=false&user-allocations={}", cluster.peer(0).peer_id), 1, 1000).await.unwrap();
-    cluster.rest(0).post(&format!("/pins/{}", content::absent_cid(1))).await;
-    cluster.peer(1).service(ServiceKind::Connector).unwrap().kill().await;
-
-    let (code, _, notes) = cluster.run_ctl(0, &["ipfs", "gc", "--local"]).await;
-
-    assert!(code == 0 && notes.contains("1 upload without a pin, because unfinished pins"), "{notes}");
-    assert!(rpc.has(&kept).await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn health_tells_of_the_uploads_that_have_left_with_a_removed_peer() {
-    let cluster = start_peers(2, one_copy()).await;
-    let leaving = cluster.peer(1).peer_id.to_string();
-    Rpc(&cluster, ANN).add(&format!("pin=false&user-allocations={leaving}"), 1, MB).await.unwrap();
-
-    let (code, _, notes) = cluster.run_ctl(0, &["peers", "rm", &leaving]).await;
-
-    assert!(code == 0 && notes.contains("the only copy of 1 upload"), "{notes}");
-    wait_for_finding(&cluster, "unpinned-departed").await;
 }
