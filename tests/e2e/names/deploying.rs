@@ -1,7 +1,10 @@
 //! A deployment is checked, and is all or nothing.
 
 use std::os::unix::fs::symlink;
+use std::time::Duration;
 
+use pinfold_proto::api::{UploadVersionRequest, VersionBlock};
+use pinfold_proto::types::PublishName;
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;
@@ -55,6 +58,33 @@ async fn a_refused_deployment_changes_nothing() {
     let name = cluster.ctl_json(1, &["publish", "blog", empty.top(), "--site", "--force"]).await;
     assert_eq!((&name["site"], &name["versions"][0]["version"]), (&json!(true), &json!(3)));
     fails(&cluster, &["publish", "blog", forced.top()], "line 2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_leaves_after_its_last_block_leaves_no_pin_that_the_name_does_not_list() {
+    let cluster = TestCluster::start(1).await;
+    for milliseconds in 0..60_u64 {
+        let name = format!("site-{milliseconds}");
+        let data = milliseconds.to_be_bytes().to_vec();
+        let cid =
+            pinfold_common::Cid::new_v1(ipfs_unixfs::codec::RAW, ipfs_unixfs::HashFunction::SHA2_256.digest(&data));
+        let version = UploadVersionRequest {
+            publish: Some(PublishName { name: name.clone(), ..Default::default() }),
+            blocks: vec![VersionBlock { cid: cid.to_bytes(), data: data.into() }],
+            root: cid.to_bytes(),
+        };
+        let form = Request::line(&format!("POST /names/rest-{name}")).multipart(&[Part::file("f", name.as_bytes())]);
+        let mut client = cluster.names(0);
+        let both =
+            async { tokio::join!(client.upload(futures::stream::iter([version])), form.send(&cluster.peer(0).api)) };
+        let _ = tokio::time::timeout(Duration::from_millis(milliseconds), both).await;
+    }
+
+    eventually("a version for each pin", || async {
+        let (names, pins) = everything(&cluster).await;
+        !pins.is_empty() && pins.iter().all(|cid| names.to_string().contains(cid))
+    })
+    .await;
 }
 
 /// The minimum number of copies of each pin.

@@ -362,3 +362,21 @@ async fn a_failed_pin_is_taken_back_unless_somebody_else_has_asked_for_it() {
     assert_eq!((first.status, second.status), (500, 500));
     assert_eq!(cluster.rest(0).allocations().await.into_keys().collect::<Vec<_>>(), [shared]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_that_may_not_unpin_pins_nothing() {
+    let cluster = with_tenants().await;
+    let bob = Rpc(&cluster, BOB);
+    let site = tempfile::tempdir().unwrap();
+    std::fs::write(site.path().join("index.html"), "blog").unwrap();
+    let publish = ["--basic-auth=bob:bob-password", "--enc=json", "publish", "blog", site.path().to_str().unwrap()];
+    let name: serde_json::Value = serde_json::from_str(&ctl(&cluster, 0, &publish, "").await).unwrap();
+    let new = bob.add("pin=false", 1, 1000).await.unwrap();
+    let update = format!("pin/update?arg={}&arg={new}", name["cid"].as_str().unwrap());
+
+    let refused = bob.call(&update).await;
+
+    assert!(refused.status != 200 && refused.text().contains("name"), "{}", refused.text());
+    assert!(!bob.ok("pin/ls?type=recursive").await.text().contains(&new));
+    bob.ok(&format!("{update}&unpin=false")).await;
+}

@@ -10,6 +10,7 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::api::{self, names_server};
 use pinfold_proto::types::{ConfigureName, Name, PublishName};
 use tonic::{Request, Response, Status, Streaming};
+use tracing::Instrument as _;
 
 use super::user_of;
 use crate::operations::Operations;
@@ -52,7 +53,11 @@ impl names_server::Names for NamesApi {
             .chain(others)
             .map_ok(|message| stream::iter(pieces(message)))
             .try_flatten();
-        Ok(Response::new(self.0.upload_version(&user, publish, pieces.boxed()).await?))
+        // A client that disconnects after its root must not leave a pin that the name does not list.
+        let operations = self.0.clone();
+        let uploading = async move { operations.upload_version(&user, publish, pieces.boxed()).await };
+        let uploaded = tokio::spawn(uploading.in_current_span()).await;
+        Ok(Response::new(uploaded.map_err(|error| Error::internal(format!("publish: {error}")))??))
     }
 
     async fn rollback(&self, request: Request<api::RollbackRequest>) -> Reply<Name> {

@@ -5,7 +5,10 @@ use futures::StreamExt as _;
 use ipfs_unixfs::content::read_block;
 use pinfold_common::formats::json::to_go_json;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::names::holding_name;
 use pinfold_common::model::pin::{PinMode, PinOptions, PinRequest};
+use pinfold_common::model::request::Request;
+use pinfold_common::model::requests::Requests;
 use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
@@ -113,10 +116,21 @@ impl Call<'_> {
         let from = self.cid_of(from).await?;
         let to = self.cid_of(to).await?;
         let pin = self.operations.get(&self.user, &from, Consistency::Linearizable).await?.pin;
-        if pin.is_none_or(|pin| PinMode::of_depth(pin.max_depth) != PinMode::Recursive) {
+        let Some(pin) = pin.filter(|pin| PinMode::of_depth(pin.max_depth) == PinMode::Recursive) else {
             return Err(Error::not_found(format!("'from' cid was not recursively pinned already: {from}")));
-        }
+        };
         if from != to {
+            let unpins = self.query.flag("unpin", true)?;
+            let is_removable = |request: &Request| {
+                let is_own = self.user.is_admin() || request.owner.is(self.user.name());
+                is_own && !request.is_for_objects() && holding_name(request.owner.as_str()).is_none()
+            };
+            if unpins && !Requests::without_labels(&pin).0.iter().any(is_removable) {
+                let why = format!(
+                    "the pin {from} belongs to other users, to a name or to the Pinning Service API; add unpin=false"
+                );
+                return Err(Error::new(Code::PermissionDenied, why));
+            }
             self.check_offline(&to, PinMode::Recursive).await?;
             let options = PinOptions { pin_update: Some(from), ..PinOptions::default() };
             let request = PinRequest { options, ..PinRequest::new(to) };
@@ -125,7 +139,7 @@ impl Call<'_> {
             } else {
                 self.operations.pin(&self.user, request, Vec::new()).await?;
             }
-            if self.query.flag("unpin", true)? {
+            if unpins {
                 self.operations.unpin_when_replaced(&self.user, &from, &to).await?;
             }
         }
