@@ -193,7 +193,7 @@ fn operations_that_change_something_are_in_the_audit_log() {
         "require_admin_or_self(",
         "require_admin_or_person(",
     ];
-    const READING: [&str; 4] = ["users", "tokens", "require_owner", "chosen_removals"];
+    const READING: [&str; 5] = ["users", "removed_users", "tokens", "require_owner", "chosen_removals"];
     let mut recorded = 0;
     for (file, text) in rust_files("api-gateway/src/operations").iter().filter(|(file, _)| !file.contains("tests")) {
         for function in code_of(file, text).split("fn ").skip(1) {

@@ -345,10 +345,6 @@ async fn the_removals_of_a_user_reach_a_later_one_of_that_name_only_on_request()
     as_ann(&cluster, 0, &["user", "add", "--role=tenant", "bob"], "bob-password").await;
 
     add(&cluster, BOB, "name=own-file", b"other").await;
-    eventually("the index has caught up", || async {
-        send(&cluster, BOB, "GET /search").await.text().contains("own-file")
-    })
-    .await;
     for after in ["0", cursor] {
         let events = events_of_bob(&cluster, after, "own-file").await;
         assert!(!events.contains("payroll"), "{events}");

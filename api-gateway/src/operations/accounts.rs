@@ -22,6 +22,11 @@ impl Operations {
         Ok(self.accounts.list()?.users)
     }
 
+    pub fn removed_users(&self, user: &User) -> Result<Vec<types::User>> {
+        user.require(Permission::Admin)?;
+        Ok(self.accounts.list()?.removed_users)
+    }
+
     /// Administrators see all tokens, and other users their own.
     pub fn tokens(&self, user: &User) -> Result<Vec<types::Token>> {
         user.require_admin_or_person()?;

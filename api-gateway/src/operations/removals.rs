@@ -105,15 +105,22 @@ impl Operations {
         self.accounts.current()?.accounts.users.iter().find(|account| account.name == user.name())?.created
     }
 
-    /// Fails if one of these removals would come back for a later user with the name of its owner.
-    fn check_handover(&self, removals: &[Removal], give_back: &[String]) -> Result<()> {
+    /// Fails if one of these removals would come back for a later user with the name of its owner. Drops it instead if that
+    /// user has an own one.
+    fn check_handover(&self, removals: &mut Vec<Removal>, give_back: &[String]) -> Result<()> {
         let accounts = self.accounts.list()?;
-        let is_heir = |account: &&types::User| {
-            let mut named = removals.iter().filter(|removal| payer(&removal.owner) == account.name);
-            named.any(|removal| !identity::belongs_to(account.created, removal.time.unwrap_or_default().seconds))
-        };
-        let heirs = accounts.users.iter().filter(is_heir);
-        identity::check_handover(heirs.map(|account| (account.name.as_str(), account.role())), give_back)
+        let mut heirs = Vec::new();
+        for account in &accounts.users {
+            let is_named = |removal: &Removal| payer(&removal.owner) == account.name;
+            let is_own =
+                |removal: &Removal| identity::belongs_to(account.created, removal.time.unwrap_or_default().seconds);
+            if removals.iter().any(|removal| is_named(removal) && is_own(removal)) {
+                removals.retain(|removal| !is_named(removal) || is_own(removal));
+            } else if removals.iter().any(is_named) {
+                heirs.push((account.name.as_str(), account.role()));
+            }
+        }
+        identity::check_handover(heirs, give_back)
     }
 
     /// Returns the removals that a restore or a purge is about, the newest first. Without an owner, these are the
@@ -184,7 +191,7 @@ impl Operations {
             return Ok(ChangedPin { reply, warning: self.unrestored(user, cid, owner).await? });
         }
         removals.retain(|removal| !removal.purged);
-        self.check_handover(&removals, give_back)?;
+        self.check_handover(&mut removals, give_back)?;
         let mut pin = revived(&removals, user.name(), Timestamp::now())
             .ok_or_else(|| Error::rejected("the pin has been purged, so it cannot be restored"))?;
 

@@ -1,6 +1,7 @@
 //! Searches for pins, using the search index of this peer.
 
 use pinfold_common::ids::{peer_from_bytes, shorten};
+use pinfold_common::model::identity;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::time::Timestamp;
@@ -31,6 +32,18 @@ pub struct SearchPage {
 }
 
 impl Operations {
+    /// A lagging index may still have the pins of an earlier user with the name of a tenant.
+    pub(super) async fn index_for(&self, user: &User) -> Result<Store> {
+        let store = self.index.opened().await?;
+        if let Some((tenant, known)) = user.viewer().tenant().zip(self.accounts.current())
+            && identity::has_namesake(&known.accounts, tenant)
+            && !store.reaches(known.accounts.revision).await
+        {
+            return Err(Error::unavailable("the search index is catching up; try again in a moment"));
+        }
+        Ok(store)
+    }
+
     /// Searches the index. The result includes all changes made through this gateway, unless it is marked as stale.
     pub async fn search(&self, user: &User, query: &Query, page: SearchPage) -> Result<api::SearchReply> {
         let query = &Query { viewer: user.require_own(Permission::Read)?, ..query.clone() };
@@ -40,7 +53,7 @@ impl Operations {
             1..=MAX_LIMIT => page.limit,
             more => return Err(Error::invalid(format!("limit: {more} pins, at most {MAX_LIMIT} allowed"))),
         };
-        let store = self.index.opened().await?;
+        let store = self.index_for(user).await?;
         let (is_fresh, directory) = tokio::join!(store.is_fresh(self.cluster.min_index()), self.cluster.directory());
         let unreachable = store.unreachable();
         let (entries, next) = find(&store, query, &unreachable, &page.after, limit as usize).await?;
@@ -53,7 +66,7 @@ impl Operations {
     /// copy or needs one.
     pub async fn find_pin(&self, user: &User, cid: &Cid) -> Result<Option<api::FoundPin>> {
         let viewer = user.require_own(Permission::Read)?;
-        let store = self.index.opened().await?;
+        let store = self.index_for(user).await?;
         let (_, directory) = tokio::join!(store.is_fresh(self.cluster.min_index()), self.cluster.directory());
         let is_shown = |entry: &IndexedPin| viewer.tenant().is_none_or(|tenant| user_of(entry, tenant).is_some());
         let Some(entry) = store.entry(&cid.into()).await?.filter(is_shown) else { return Ok(None) };

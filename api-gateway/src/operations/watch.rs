@@ -41,7 +41,7 @@ impl Operations {
             "" | "0" => None,
             text => Some(parse_cursor(text).ok_or_else(|| invalid_after(text))?),
         };
-        let store = self.index.opened().await?;
+        let store = self.index_for(user).await?;
         let changes = store.change();
         let start = match cursor {
             Some((name, position)) => {

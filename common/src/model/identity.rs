@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use pinfold_proto::types::{Role, Time};
+use pinfold_proto::types::{Accounts, Role, Time};
 
 use crate::{Error, Result};
 
@@ -16,6 +16,21 @@ use crate::{Error, Result};
 /// creates an account in the second of an earlier user's removal.
 pub fn belongs_to(created: Option<Time>, record_seconds: i64) -> bool {
     created.is_none_or(|created| created.seconds <= record_seconds)
+}
+
+/// Whether a removed user of this name may have left pins or removals.
+pub fn has_namesake(accounts: &Accounts, name: &str) -> bool {
+    accounts.removed_users.iter().any(|user| user.name == name)
+}
+
+/// The Unix time from which the records with this name belong to the same account as one of the time `seconds`. It is 0 if
+/// the name has had no other account.
+pub fn owned_since(accounts: &Accounts, name: &str, seconds: i64) -> i64 {
+    if !has_namesake(accounts, name) {
+        return 0;
+    }
+    let namesakes = accounts.users.iter().chain(&accounts.removed_users).filter(|user| user.name == name);
+    namesakes.filter_map(|user| Some(user.created?.seconds)).filter(|created| *created <= seconds).max().unwrap_or(0)
 }
 
 /// Fails unless the operator has confirmed all `heirs`: the names and roles of the accounts that would get the pins of

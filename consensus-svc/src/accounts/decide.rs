@@ -164,6 +164,13 @@ fn remove_user(accounts: &mut Accounts, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Lets the cluster tell what this user has left from what belongs to other accounts of the same name.
+pub fn remember_removed(accounts: &mut Accounts, user: &User) {
+    let removed = &mut accounts.removed_users;
+    removed.push(User { name: user.name.clone(), created: user.created, ..User::default() });
+    removed.drain(..removed.len().saturating_sub(MAX_USERS));
+}
+
 /// `changed` is the user who may have been the last one.
 fn check_has_admin(accounts: &Accounts, changed: &str) -> Result<()> {
     if !accounts.users.iter().any(|user| user.role() == Role::Admin && !user.suspended) {

@@ -19,7 +19,7 @@ use rand::RngCore as _;
 
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::pinset::tally::Subject;
-use crate::pinset::{Outcome, Refusal};
+use crate::pinset::{Outcome, Refusal, versions};
 use crate::store::Facts;
 
 pub use decide::check_name;
@@ -55,7 +55,7 @@ async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {
         // Write the session key even if it exists. The peer that asks for it may have lost it by rebuilding its state
         // from a backup, because backups do not contain the key.
         let must_write = matches!(change, Change::CreateSessionKey(_));
-        let after = match decide::decide(&before, change.clone(), Timestamp::now(), new_key) {
+        let mut after = match decide::decide(&before, change.clone(), Timestamp::now(), new_key) {
             Ok(after) if after != *before || must_write => after,
             refused_or_unchanged => {
                 // Another peer may have become the leader a moment ago, and may have changed the accounts.
@@ -65,6 +65,12 @@ async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {
         };
         check_inheritance(cluster, change)?;
         let orphaning = if let Change::RemoveUser(name) = change { name.clone() } else { String::new() };
+        if let Some(user) = before.users.iter().find(|user| user.name == orphaning)
+            && versions::all_have(&facts.peers, versions::REMOVED_USERS)
+            && (has_pins(cluster, &user.name) || has_removals(cluster, &user.name, 0).await?)
+        {
+            decide::remember_removed(&mut after, user);
+        }
         let command = storage::SetAccounts { accounts: Some(after), expected_revision: before.revision, orphaning };
         let (index, outcome) = cluster.propose(term, Kind::SetAccounts(command)).await?;
         match outcome {
@@ -80,21 +86,26 @@ async fn commit(cluster: &Cluster, term: u64, change: &Change) -> Result<u64> {
 
 /// Removals have their time in whole seconds. Those of an earlier user must be older than a new account of that name.
 async fn outwait_removals(cluster: &Cluster, name: &str) -> Result<()> {
-    let now = Timestamp::now().seconds;
-    let call = RemovalsCall { user: Some(name.to_owned()), since_seconds: now, ..RemovalsCall::default() };
-    if !cluster.state.removals(call, now).await.map_err(unreadable)?.removals.is_empty() {
+    if has_removals(cluster, name, Timestamp::now().seconds).await? {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     Ok(())
+}
+
+async fn has_removals(cluster: &Cluster, name: &str, since_seconds: i64) -> Result<bool> {
+    let call = RemovalsCall { user: Some(name.to_owned()), since_seconds, ..RemovalsCall::default() };
+    Ok(!cluster.state.removals(call, Timestamp::now().seconds).await.map_err(unreadable)?.removals.is_empty())
+}
+
+fn has_pins(cluster: &Cluster, name: &str) -> bool {
+    cluster.state.tallies().of(&Subject::User(name.to_owned())).pins > 0
 }
 
 /// A new user would own the pins that a removed one with the same name has left.
 fn check_inheritance(cluster: &Cluster, change: &Change) -> Result<()> {
     let Change::AddUser(user) = change else { return Ok(()) };
     // The first user is an administrator, even without a role.
-    if cluster.state.facts().accounts.users.is_empty()
-        || cluster.state.tallies().of(&Subject::User(user.name.clone())).pins == 0
-    {
+    if cluster.state.facts().accounts.users.is_empty() || !has_pins(cluster, &user.name) {
         return Ok(());
     }
     identity::check_handover([(user.name.as_str(), user.role())], &[]).map_err(|error| {

@@ -27,14 +27,16 @@ use pinfold_proto::consensus::{ChangeNameCall, ChangeNameReply, Checked, ReadNam
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::SetName;
 use pinfold_proto::storage::command::Command as Kind;
-use pinfold_proto::types::{Name, Requester};
+use pinfold_proto::types::{Name, Requester, Role, User};
 
 use self::decide::{Context, decide, subject};
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::coordinator::Coordinator;
 use crate::pinset::Outcome;
 use crate::pinset::names::Names;
+use crate::pinset::owners::restricted_user;
 use crate::space::charges;
+use crate::space::limits::account;
 use crate::store::Facts;
 
 /// Maximum time for which a reader waits for a change.
@@ -77,6 +79,19 @@ fn stamp(facts: &Facts) -> u64 {
         (&name.name, name.revision).hash(&mut hasher);
     }
     hasher.finish()
+}
+
+/// The versions of an orphan are pinned under the name of its owner. If it has some already, the account that has this
+/// name now has been confirmed as their heir.
+fn check_heir(facts: &Facts, label: &str) -> Result<()> {
+    let orphan = facts.names.get(label).filter(|name| name.orphaned && pinned(name).next().is_none());
+    match orphan.and_then(|name| account(&facts.accounts, &name.owner)).filter(|user| user.role() != Role::Admin) {
+        Some(User { name: heir, .. }) => Err(Error::rejected(format!(
+            "the name {label} belongs to a removed user, so its pins would go to the new account {heir}; if that is the \
+             same person, run `ctl name set {label} --give-back`. Otherwise, remove the name first"
+        ))),
+        None => Ok(()),
+    }
 }
 
 impl Registry {
@@ -124,6 +139,12 @@ impl Registry {
             if requester.is_none() && !self.cluster.state.facts().accounts.users.is_empty() {
                 return Err(Error::new(Code::Unauthenticated, "this cluster has users: the request needs credentials"));
             }
+        }
+        // Other users must not learn that.
+        if let Change::Publish(publish) = change
+            && restricted_user(requester.as_ref()).is_none()
+        {
+            check_heir(&self.cluster.state.facts(), &publish.name)?;
         }
         Ok((change, requester))
     }

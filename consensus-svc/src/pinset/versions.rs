@@ -35,6 +35,8 @@ pub const PREVIOUS_RELEASE: u32 = 6;
 pub const LINK_RESULTS: u32 = 7;
 /// Minor version of `Pin.root_holders`.
 pub const ROOT_HOLDERS: u32 = 7;
+/// Minor version of `Accounts.removed_users`.
+pub const REMOVED_USERS: u32 = 7;
 /// Minor version of `ChangeUploads`.
 pub const UNPINNED_UPLOADS: u32 = pinfold_common::model::reservation::RECORDS_VERSION;
 
@@ -49,6 +51,9 @@ pub fn needed_by(command: &Kind) -> u32 {
             LINK_RESULTS
         }
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_root_holders) => ROOT_HOLDERS,
+        Kind::SetAccounts(set) if set.accounts.iter().any(|accounts| !accounts.removed_users.is_empty()) => {
+            REMOVED_USERS
+        }
         Kind::ChangeUploads(_) => UNPINNED_UPLOADS,
         Kind::RequireVersion(require) => require.minor,
         Kind::PutMany(_)

@@ -4,6 +4,7 @@
 mod applications;
 mod as_kubo;
 mod differential;
+mod namesakes;
 mod unpinned;
 
 use std::path::Path;

@@ -19,11 +19,21 @@ impl accounts_server::Accounts for AccountsApi {
         &self,
         request: Request<api::ListUsersRequest>,
     ) -> Result<Response<api::ListUsersReply>, Status> {
-        let users = self.0.users(&user_of(&request)?)?.into_iter();
-        let users = users.map(|types::User { name, role, created, quota_bytes, max_pins, suspended, .. }| {
-            api::UserInfo { suspended, quota_bytes, max_pins, name, role, created }
-        });
-        Ok(Response::new(api::ListUsersReply { users: users.collect() }))
+        let user = user_of(&request)?;
+        let users = self.0.users(&user)?.into_iter();
+        let removed = self.0.removed_users(&user)?.into_iter();
+        let info = |types::User { name, role, created, quota_bytes, max_pins, suspended, .. }| api::UserInfo {
+            suspended,
+            quota_bytes,
+            max_pins,
+            name,
+            role,
+            created,
+        };
+        Ok(Response::new(api::ListUsersReply {
+            users: users.map(info).collect(),
+            removed: removed.map(info).collect(),
+        }))
     }
 
     async fn add_user(&self, request: Request<api::AddUserRequest>) -> Result<Response<api::AddUserReply>, Status> {

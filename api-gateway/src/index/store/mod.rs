@@ -336,11 +336,15 @@ impl Store {
 
     /// Like [`is_fresh`](Store::is_fresh), without the statuses.
     pub async fn has_pins_up_to(&self, log_index: u64) -> bool {
+        self.reaches(log_index).await && self.shared.progress.borrow().caught_up
+    }
+
+    /// Waits briefly for the index to contain the log up to `log_index`, and returns whether it does.
+    pub async fn reaches(&self, log_index: u64) -> bool {
         self.shared.wanted.send_replace(log_index);
         let mut progress = self.shared.progress.subscribe();
         let reached = progress.wait_for(|progress| progress.log_index >= log_index);
-        let is_reached = tokio::time::timeout(FRESH_DEADLINE, reached).await.is_ok_and(|reached| reached.is_ok());
-        is_reached && self.shared.progress.borrow().caught_up
+        tokio::time::timeout(FRESH_DEADLINE, reached).await.is_ok_and(|reached| reached.is_ok())
     }
 
     /// Returns up to `limit` changes after the number `after`, oldest first. Leaves out deletions up to the number

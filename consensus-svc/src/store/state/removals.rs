@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 
 use futures::TryStreamExt as _;
+use pinfold_common::model::identity;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::requests::Requests;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{RemovalsCall, RemovalsReply};
-use pinfold_proto::types::{Pin, Removal};
+use pinfold_proto::types::{Accounts, Pin, Removal};
 use prost::Message as _;
 use sqlx::Arguments as _;
 use sqlx::sqlite::SqliteRow;
@@ -43,15 +44,19 @@ fn seconds(removal: &Removal) -> i64 {
 }
 
 impl Rows {
-    pub async fn put_removals(&mut self, removals: &[Removal]) -> Result<()> {
+    pub async fn put_removals(&mut self, removals: &[Removal], accounts: &Accounts) -> Result<()> {
         let Some(last) = removals.last() else { return Ok(()) };
         let is_same_step = |one: &Removal, other: &Removal| match (one.purged, other.purged) {
             (true, true) => one.index == other.index && one.pin == other.pin,
             (is_purged, is_other_purged) => is_purged == is_other_purged,
         };
         for step in removals.chunk_by(is_same_step) {
+            let since = |removal: &Removal| identity::owned_since(accounts, payer(&removal.owner), seconds(removal));
+            for removal in step.iter().filter(|removal| since(removal) > 0) {
+                self.set_aside(removal, since(removal)).await?;
+            }
             if step[0].purged {
-                self.forget_before_purge(&step[0]).await?;
+                self.forget_before_purge(&step[0], since(&step[0])).await?;
             }
             self.insert_removals(step).await?;
         }
@@ -67,11 +72,26 @@ impl Rows {
         self.keep_within_limit(removals).await
     }
 
-    /// A purge also ends the earlier removals of its CID.
-    async fn forget_before_purge(&mut self, purge: &Removal) -> Result<()> {
-        self.write("DELETE FROM removed_requests WHERE cid = ? AND (user = ? OR NOT ?)", 1, |arguments| {
+    /// Keeps a removal from replacing that of an earlier account with the same name. The column is only part of the key.
+    async fn set_aside(&mut self, removal: &Removal, since_seconds: i64) -> Result<()> {
+        let sql =
+            "UPDATE removed_requests SET owner = owner || ' ' || id WHERE cid = ? AND owner = ? AND at_seconds < ?";
+        self.write(sql, 1, |arguments| {
+            arguments.add(cid_of(removal))?;
+            arguments.add(removal.owner.as_str())?;
+            arguments.add(since_seconds)
+        })
+        .await?;
+        self.flush_if_long().await
+    }
+
+    /// A purge also ends the earlier removals of its CID. Those of its own account begin at `since_seconds`.
+    async fn forget_before_purge(&mut self, purge: &Removal, since_seconds: i64) -> Result<()> {
+        let sql = "DELETE FROM removed_requests WHERE cid = ? AND (user = ? AND at_seconds >= ? OR NOT ?)";
+        self.write(sql, 1, |arguments| {
             arguments.add(cid_of(purge))?;
             arguments.add(payer(&purge.owner))?;
+            arguments.add(since_seconds)?;
             arguments.add(purge.spares_others)
         })
         .await

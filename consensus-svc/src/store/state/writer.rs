@@ -333,7 +333,7 @@ impl Writer {
         self.rows.put_objects(dirty.objects.values().flatten()).await?;
         let removed = dirty.objects.iter().filter(|(_, object)| object.is_none());
         self.rows.delete_objects(&removed.map(|(id, _)| *id).collect::<Vec<i64>>()).await?;
-        self.rows.put_removals(&dirty.removals).await?;
+        self.rows.put_removals(&dirty.removals, &self.view.accounts).await?;
         for range in &dirty.prune_keys {
             self.rows.prune_keys(*range).await?;
         }

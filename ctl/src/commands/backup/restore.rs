@@ -126,7 +126,7 @@ pub async fn run(
     }
 
     users::check_give_back(&snapshot.accounts, &owners, give_back)?;
-    users::check_handover(client, &snapshot.accounts, &owners, give_back).await?;
+    users::check_handover(client, &snapshot.accounts, &owners, add_users.as_deref(), give_back).await?;
     if !snapshot.knows_its_gaps() {
         output::note(UNKNOWN_GAPS);
     }

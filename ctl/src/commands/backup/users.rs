@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pinfold_common::Code;
 use pinfold_common::model::identity;
-use pinfold_proto::api::{ListNamesRequest, ListUsersRequest, RestoreRecordsRequest, UserInfo};
+use pinfold_proto::api::{ListNamesRequest, ListUsersReply, ListUsersRequest, RestoreRecordsRequest, UserInfo};
 use pinfold_proto::types::configure_name::Existence;
 use pinfold_proto::types::{Accounts, ConfigureName, Name, Role, User};
 
@@ -29,24 +29,44 @@ pub fn check_give_back(saved: &Accounts, owners: &BTreeSet<String>, give_back: &
 }
 
 /// Fails if pins of the backup would go to an account that is not the one in the backup. `owners` are the users who own
-/// these pins.
+/// these pins. Also fails if `wanted` brings back an account that would get the pins of a removed namesake.
 pub async fn check_handover(
     client: &Client,
     saved: &Accounts,
     owners: &BTreeSet<String>,
+    wanted: Option<&[String]>,
     give_back: &[String],
 ) -> Outcome {
     if saved.users.is_empty() {
         return Ok(());
     }
     let is_saved = |user: &UserInfo| saved.users.iter().any(|old| old.name == user.name && old.created == user.created);
-    let present = client.accounts().list_users(ListUsersRequest {}).await?.into_inner().users;
+    let ListUsersReply { users: present, removed } =
+        client.accounts().list_users(ListUsersRequest {}).await?.into_inner();
+    let would_inherit = |user: &&User| {
+        let is_added = is_wanted(wanted, user) && present.iter().all(|other| other.name != user.name);
+        let has_namesake = removed.iter().any(|other| other.name == user.name && !is_saved(other));
+        is_added && has_namesake && user.role() != Role::Admin && !give_back.contains(&user.name)
+    };
+    if let Some(User { name, .. }) = saved.users.iter().find(would_inherit) {
+        let why = format_args!(
+            "nothing was restored, because {name} would get the pins and removals of another, removed account with the \
+             same name; if that is the same person, add --give-back={name}. Otherwise, name only the other users in \
+             --add-users"
+        );
+        return Err(Failure::local("restoring", why));
+    }
     let heirs = present.iter().filter(|user| owners.contains(&user.name) && !is_saved(user));
     identity::check_handover(heirs.map(|user| (user.name.as_str(), user.role())), give_back)
         .map_err(|error| Failure::local("restoring", format_args!("nothing was restored, because {error}")))
 }
 
-/// `wanted` is the value of `--add-users`, in which no name stands for all. Returns the number of restored users.
+/// `wanted` is the value of `--add-users`, in which no name stands for all.
+fn is_wanted(wanted: Option<&[String]>, user: &User) -> bool {
+    wanted.is_some_and(|names| names.is_empty() || names.contains(&user.name))
+}
+
+/// Returns the number of restored users.
 pub async fn restore(client: &Client, saved: Accounts, wanted: Option<&[String]>) -> Outcome<usize> {
     let mut missing = missing(client, &saved.users).await?;
     if missing.is_empty() {
@@ -85,10 +105,9 @@ pub async fn left_out(client: &Client, saved: &Accounts, wanted: Option<&[String
         return Ok(Vec::new());
     }
     let present = client.accounts().list_users(ListUsersRequest {}).await?.into_inner().users;
-    let is_added = |user: &User| wanted.is_some_and(|names| names.is_empty() || names.contains(&user.name));
     let is_left_out = |user: &&User| match present.iter().find(|other| other.name == user.name) {
         Some(namesake) => namesake.created != user.created && namesake.role() != Role::Admin,
-        None => !present.is_empty() && !is_added(user),
+        None => !present.is_empty() && !is_wanted(wanted, user),
     };
     Ok(saved.users.iter().filter(is_left_out).cloned().collect())
 }
