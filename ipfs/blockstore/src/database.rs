@@ -63,6 +63,15 @@ impl Database {
         database.opened(prepared)
     }
 
+    /// Opens an intact database of the current format on a disk that takes no writes.
+    pub async fn open_read_only(folder: &Path, shutdown: &Shutdown) -> Result<Database> {
+        let pool =
+            |count| pinfold_sqlite::pool(pinfold_sqlite::frozen_reader(&folder.join(FILE)), count, ACQUIRE_TIMEOUT);
+        let database = Database { writer: pool(1), readers: pool(READERS), ..Database::new(folder, shutdown) };
+        let prepared = database.prepare().await;
+        database.opened(prepared)
+    }
+
     fn new(folder: &Path, shutdown: &Shutdown) -> Database {
         let path = folder.join(FILE);
         let mut writing = pinfold_sqlite::writer(&path, WRITER_CACHE_KIB, Durability::AtCommit)
@@ -125,6 +134,7 @@ impl Database {
     }
 
     fn failure(&self, doing: &str, error: &sqlx::Error) -> StoreError {
+        crate::disk_errors().notify_one();
         let text = format!("embedded node: cannot {doing}");
         match error {
             sqlx::Error::Io(error) => StoreError::of_disk(&text, error),

@@ -24,6 +24,7 @@ pub enum StoreError {
 impl StoreError {
     /// Converts an error of the disk. `doing` begins the message.
     pub fn of_disk(doing: &str, error: &io::Error) -> StoreError {
+        crate::disk_errors().notify_one();
         let text = format!("{doing}: {error}");
         if is_full(error) { StoreError::DiskFull(text) } else { StoreError::Other(text) }
     }

@@ -95,7 +95,11 @@ impl BlockFiles {
             }
         }
         sync_folder(folder)?;
-        Ok(BlockFiles { blocks, incoming, next: AtomicU64::new(0) })
+        Ok(BlockFiles::as_they_are(folder))
+    }
+
+    pub fn as_they_are(folder: &Path) -> BlockFiles {
+        BlockFiles { blocks: folder.join(BLOCKS), incoming: folder.join(INCOMING), next: AtomicU64::new(0) }
     }
 
     /// The folders are named after the third-last and second-last letters of the key, because these letters are evenly

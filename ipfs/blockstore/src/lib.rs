@@ -6,6 +6,7 @@
 //!
 //! `salvage/` reads a damaged database.
 
+mod activity;
 mod cache;
 mod clock;
 mod database;
@@ -23,6 +24,7 @@ mod schema;
 pub mod stack;
 pub mod store;
 
+pub use activity::{commits, disk_errors};
 pub use clock::now;
 pub use error::{Result, StoreError};
 pub use files::MAX_SMALL_BYTES;

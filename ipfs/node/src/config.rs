@@ -39,6 +39,8 @@ pub struct EmbeddedConfig {
     pub own_gateway: Option<String>,
     /// Addresses at which other IPFS nodes reach this peer's IPFS gateway.
     pub own_addresses: Vec<Multiaddr>,
+    /// Whether the disk takes no writes. The node then only serves what it has.
+    pub is_read_only: bool,
     /// Triggered if a task of the node panics.
     pub shutdown: Shutdown,
 }
@@ -58,6 +60,7 @@ impl EmbeddedConfig {
             retention: None,
             own_gateway: None,
             own_addresses: Vec::new(),
+            is_read_only: false,
             shutdown: Shutdown::new(),
         }
     }

@@ -63,7 +63,7 @@ pub use config::EmbeddedConfig;
 pub use error::{NodeError, Result};
 pub use gc::Goal;
 pub use ipfs_blockstore::store::{Hold, Holding, Neighbours, Reader, Remainder, Rescued, Stage};
-pub use ipfs_blockstore::{PinState, Release};
+pub use ipfs_blockstore::{PinState, Release, commits, disk_errors};
 pub use reader::{Caching, NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;
@@ -121,7 +121,7 @@ struct Inner {
     /// Whether the store had to be converted when it was opened.
     is_converted: bool,
     /// Prevents other processes from using the folder.
-    _lock: File,
+    _lock: Option<File>,
 }
 
 impl EmbeddedNode {
@@ -131,13 +131,15 @@ impl EmbeddedNode {
         let cannot_open = |error: &dyn std::fmt::Display| {
             NodeError::Other(format!("embedded node: cannot open {}: {error}", config.folder.display()))
         };
-        let lock = lock_folder(&config.folder).map_err(|error| cannot_open(&error))?;
+        let lock = (!config.is_read_only).then(|| lock_folder(&config.folder));
+        let lock = lock.transpose().map_err(|error| cannot_open(&error))?;
         let key =
             identity::load_or_create(&config.folder.join(IDENTITY_FOLDER)).map_err(|error| cannot_open(&error))?;
         let store = Store::open(Options {
             folder: config.folder.clone(),
             storage_max_bytes: config.storage_max_bytes,
             cache_bytes: config.cache_bytes,
+            is_read_only: config.is_read_only,
             shutdown: config.shutdown.clone(),
         })
         .await?;
@@ -150,7 +152,7 @@ impl EmbeddedNode {
         if !config.gateways.is_empty() {
             outside.push(Arc::new(Gateways::new(&config.gateways)?));
         }
-        let network = match config.network.clone() {
+        let network = match config.network.clone().filter(|_| !config.is_read_only) {
             Some(settings) => {
                 let opened = Network::open(settings, &key, &config.folder.join(NETWORK_FOLDER), providers).await;
                 Some(opened.map_err(|error| cannot_open(&error))?)

@@ -6,7 +6,7 @@ mod schema;
 use std::path::Path;
 use std::time::Duration;
 
-use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
+use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqliteLockingMode, SqlitePoolOptions, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, SqlitePool};
 use sqlx::{Connection as _, SqliteConnection};
 
@@ -52,6 +52,16 @@ pub fn writer(path: &Path, cache_kib: u32, durability: Durability) -> SqliteConn
 
 pub fn reader(path: &Path) -> SqliteConnectOptions {
     options(path, READER_CACHE_KIB).read_only(true)
+}
+
+/// The options of a reader for a database on a disk that takes no writes, and on which nothing changes therefore.
+///
+/// Without write access, SQLite can neither lock the file nor create a WAL or its index. It keeps the index on the heap
+/// only in exclusive mode.
+pub fn frozen_reader(path: &Path) -> SqliteConnectOptions {
+    let mut wal = path.as_os_str().to_owned();
+    wal.push("-wal");
+    reader(path).vfs("unix-none").locking_mode(SqliteLockingMode::Exclusive).immutable(!Path::new(&wal).exists())
 }
 
 /// The options of a database that is thrown away after a crash, and therefore needs neither a journal nor syncs. With

@@ -28,6 +28,7 @@ impl Store {
     /// `blocks` contains the reason for each block. Returns how many of them the store still has.
     pub(super) async fn mark_damaged(&self, blocks: Vec<(Key, String)>) -> Result<u64> {
         let Some((first, reason)) = blocks.first() else { return Ok(0) };
+        crate::disk_errors().notify_one();
         let keys: Vec<Key> = blocks.iter().map(|(key, _)| key.clone()).collect();
         let work = async {
             let mut writing = self.shared.begin().await?;

@@ -70,6 +70,8 @@ pub struct Options {
     pub storage_max_bytes: Option<u64>,
     /// Maximum size of the cache. It gets only space that the blocks do not need.
     pub cache_bytes: u64,
+    /// Whether the disk takes no writes, so that the store must be opened as it is.
+    pub is_read_only: bool,
     /// Triggered if a task of the store panics, or if the index is damaged.
     pub shutdown: Shutdown,
 }
@@ -144,7 +146,9 @@ impl Store {
             _settling: Arc::new(AbortOnDropHandle::new(settling)),
         };
         store.load_uploads().await?;
-        store.replay_journals().await?;
+        if !store.shared.options.is_read_only {
+            store.replay_journals().await?;
+        }
         Ok(store)
     }
 
@@ -203,11 +207,14 @@ impl Shared {
     async fn open(options: Options) -> Result<Arc<Shared>> {
         let cannot_open = |error| StoreError::of_disk("embedded node: cannot open the block store", &error);
         let folder = options.folder.clone();
-        let files = spawn_blocking(move || BlockFiles::open(&folder)).await.unwrap_or_else(|error| Err(error.into()));
-        let files = files.map_err(cannot_open)?;
-
         let written_at = database::written_at(&options.folder);
-        let database = Database::open(&options.folder, &options.shutdown).await?;
+        let (files, database) = if options.is_read_only {
+            (BlockFiles::as_they_are(&folder), Database::open_read_only(&folder, &options.shutdown).await?)
+        } else {
+            let files =
+                spawn_blocking(move || BlockFiles::open(&folder)).await.unwrap_or_else(|error| Err(error.into()));
+            (files.map_err(cannot_open)?, Database::open(&options.folder, &options.shutdown).await?)
+        };
         let loading = async { RunningClock::load(&mut *database.writer.acquire().await?, written_at).await };
         let clock = database.run("read the index", loading).await?;
         let old_databases = rebuild::find_old_databases(&options.folder).map_err(cannot_open)?;
@@ -230,7 +237,9 @@ impl Shared {
             suspects: Mutex::default(),
             adoption: Mutex::new(None),
         });
-        legacy::take_over(&shared).await?;
+        if !shared.options.is_read_only {
+            legacy::take_over(&shared).await?;
+        }
         shared.run("read the index", shared.load()).await?;
         Ok(shared)
     }
@@ -269,6 +278,7 @@ impl Shared {
             *self.totals.lock() = before;
             return Err(error);
         }
+        crate::activity::count_commit();
         Ok(is_settled)
     }
 

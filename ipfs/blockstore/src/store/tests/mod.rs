@@ -27,7 +27,13 @@ use crate::{MAX_SMALL_BYTES, Release};
 const LARGE: usize = MAX_SMALL_BYTES + 1;
 
 fn options(folder: &Path) -> Options {
-    Options { folder: folder.to_owned(), storage_max_bytes: Some(1 << 30), cache_bytes: 0, shutdown: Shutdown::new() }
+    Options {
+        is_read_only: false,
+        folder: folder.to_owned(),
+        storage_max_bytes: Some(1 << 30),
+        cache_bytes: 0,
+        shutdown: Shutdown::new(),
+    }
 }
 
 async fn open(folder: &TempDir) -> Store {
