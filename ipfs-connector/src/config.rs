@@ -38,6 +38,16 @@ pub enum Backend {
     Embedded(EmbeddedConfig),
 }
 
+impl Backend {
+    /// The folder of the embedded node.
+    pub fn store_folder(&self) -> Option<&std::path::Path> {
+        match self {
+            Backend::Embedded(embedded) => Some(&embedded.folder),
+            Backend::Kubo(_) => None,
+        }
+    }
+}
+
 #[derive(Clone)]
 pub struct Config {
     pub tls: Arc<Tls>,

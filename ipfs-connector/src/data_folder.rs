@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 /// The file with the [`Record`], in the folder of the connector.
 const FILE: &str = "folders.json";
-/// Interval at which the connector looks for the first block, or for a disk that is absent.
+/// Interval at which the connector looks for the first block.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause after the record could not be written.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -80,12 +80,6 @@ impl DataFolder {
     pub fn absence_text(&self) -> String {
         let command = new_disk_command(&self.path);
         format!("{} has held blocks and is now empty; mount its disk, or run `{command}` if the disk is new", self.path)
-    }
-
-    pub async fn wait_until_present(&self) {
-        while self.is_absent() {
-            sleep(POLL_INTERVAL).await;
-        }
     }
 
     /// Lets a new store begin in the folder, if that is `place`. Returns false if the node does not wait for it.

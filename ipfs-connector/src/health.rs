@@ -36,6 +36,10 @@ pub struct State {
     pub survey_notice: &'static str,
     /// The error with which the node's disk has refused blocks, until it is known to accept them again.
     pub refusal: Option<String>,
+    /// Whether an error of the node may have come from its disk, and no write has succeeded since.
+    pub suspects_disk: bool,
+    /// Which disk has failed, and how.
+    pub disk_failure: Option<String>,
     pub gc_mode: GcMode,
 }
 
@@ -43,6 +47,14 @@ pub struct State {
 const AUTOMATIC_GC_WARNING: &str = "the IPFS node's automatic GC is on: it may remove uploaded blocks before they are \
                                     pinned, so uploads end only when they are pinned; to avoid this, start the node \
                                     without --enable-gc";
+
+/// Whether the text of an error names a disk that does not work.
+pub fn blames_disk(error: &NodeError) -> bool {
+    let text = error.to_string().to_lowercase();
+    ["read-only file system", "input/output error", "structure needs cleaning", "transport endpoint is not connected"]
+        .iter()
+        .any(|words| text.contains(words))
+}
 
 impl State {
     pub fn is_up(&self) -> bool {
@@ -141,6 +153,14 @@ impl Health {
         self.state.send_if_modified(|state| std::mem::replace(&mut state.survey_notice, text) != text);
     }
 
+    /// Records the result of trying the disks.
+    pub fn set_disk_failure(&self, failure: Option<String>) {
+        self.state.send_if_modified(|state| {
+            state.suspects_disk &= failure.is_some();
+            std::mem::replace(&mut state.disk_failure, failure.clone()) != failure
+        });
+    }
+
     pub fn end_refusal(&self) {
         self.state.send_if_modified(|state| state.refusal.take().is_some());
     }
@@ -178,7 +198,10 @@ impl Health {
             let cause = &text[start..];
             self.state.send_if_modified(|state| state.refusal.replace(cause.to_owned()).is_none());
         }
-        if matches!(error, NodeError::Down(_)) {
+        if blames_disk(error) {
+            self.state.send_if_modified(|state| !std::mem::replace(&mut state.suspects_disk, true));
+        }
+        if matches!(error, NodeError::Down(_)) || blames_disk(error) {
             self.probe_now.notify_one();
         } else if error.is_node_trouble() {
             *self.paused_until.lock() = Some(Instant::now() + PIN_PAUSE);

@@ -12,7 +12,8 @@
 //!   not be sent.
 //! - `holds/`: keeps these blocks until a pin does, or until the log ends their record. `hold_table/` stores the holds.
 //! - `freeing/`: tells garbage collection what to keep, collects by itself, and deletes purged pins.
-//! - `data_folder.rs` tells a disk that is not mounted from a new one.
+//! - `disks.rs` tries the disks, and `data_folder.rs` tells one that is not mounted from a new one. `stages.rs` opens and
+//!   closes the node accordingly.
 //! - `node/`: the trait `IpfsNode`, the adapter of the embedded node, and the other peers as a source of blocks.
 //!   `kubo/` is the adapter of Kubo, and `health.rs` knows whether the node is up.
 //! - `gateway/`: the port and the settings of the IPFS gateway.
@@ -31,6 +32,7 @@
 
 mod config;
 mod data_folder;
+mod disks;
 mod error;
 mod freeing;
 mod gateway;
@@ -47,27 +49,26 @@ pub mod node;
 mod program;
 mod providers;
 mod receiving;
+mod stages;
 mod swarm;
 pub mod take_over;
 mod tracker;
 mod trigger;
 
-use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use config::{Backend, Config};
 use data_folder::DataFolder;
+use disks::Disks;
 use freeing::{Collector, purges, reclaim};
-use gateway::{BesideKubo, GatewayPorts, Holders, Pinset};
 use ipfs_gateway::Denylist;
 use ipfs_network::Mode;
 use ipfs_network::names::{Names, Records};
-use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reader, Sources};
-use kubo::KuboNode;
+use ipfs_node::EmbeddedNode;
 use network::Participant;
-use node::{AbsentNode, IpfsNode, PeerExchange};
+use node::IpfsNode;
 use pinfold_common::byte_rate::ByteRate;
 use pinfold_common::model::peerset::PeersHandle;
 use pinfold_common::model::status::TrackerStatus;
@@ -77,12 +78,10 @@ use pinfold_common::program::workers::Worker;
 use pinfold_common::rpc::channel::Channels;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::tasks::{essential, finite};
-use pinfold_common::{Error, Result, files, telemetry};
+use pinfold_common::tasks::essential;
+use pinfold_common::{Result, files, telemetry};
 use pinfold_http::serve_metrics;
-use pinfold_transfer::Arrivals;
 pub use program::main;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracker::plan::item::Operation;
@@ -95,7 +94,7 @@ const PEERSET_FILE: &str = "peerset.pb";
 const GAUGE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs the connector until `shutdown`. A lock on its folder prevents a second instance.
-pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -> Result<()> {
+pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Result<()> {
     telemetry::describe(metric_help::TEXTS);
     let folder = config.folder.join(FOLDER);
     let _lock = files::lock_folder(&folder)?;
@@ -103,97 +102,16 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
     let own = config.tls.own();
     let file = folder.join(PEERSET_FILE);
     let peers = PeersHandle::follow(channels.clone(), own, config.consensus.clone(), file, shutdown.clone());
-    let data_folder = match &config.backend {
-        Backend::Embedded(embedded) => Some(DataFolder::load(&embedded.folder, &config.folder, &folder)),
-        Backend::Kubo(_) => None,
+    let store_folder = config.backend.store_folder();
+    let data_folder = store_folder.map(|store_folder| DataFolder::load(store_folder, &config.folder, &folder));
+    let disks = Disks::new(store_folder, &folder);
+    let surroundings = Surroundings { channels, peers, data_folder, disks, denylist: Denylist::default() };
+    let ran = tokio::select! {
+        ran = stages::run(&config, &listeners, &surroundings, &shutdown) => ran,
+        () = surroundings.disks.watch() => Ok(()),
     };
-    let surroundings =
-        Surroundings { channels: channels.clone(), peers: peers.clone(), data_folder, denylist: Denylist::default() };
-    let Some(listeners) = wait_for_disk(&config, listeners, &surroundings, &shutdown).await? else { return Ok(()) };
-
-    let gateway = match &config.gateway {
-        Some(gateway) => gateway.port.open(GatewayPorts::bind(gateway.clone())).await?,
-        None => None,
-    };
-    if gateway.is_none() {
-        config.turn_gateway_off();
-    }
-    let others = Arc::new(PeerExchange::new(channels.clone(), peers.clone()));
-    let holders = Holders::new(channels.clone(), peers.clone());
-    let address = listeners.grpc.local_addr().map_err(|error| Error::internal(format!("read a socket: {error}")))?;
-    let arrivals = Arrivals::new(channels.clone(), peers.clone(), config.consensus.clone(), address.to_string());
-    let pinset = Pinset::new(channels.to(ServiceKind::Consensus, &own, &config.consensus), arrivals);
-    let names = || {
-        pinfold_common::model::names::follow(
-            channels.to(ServiceKind::Consensus, &own, &config.consensus),
-            false,
-            shutdown.clone(),
-        )
-    };
-    let mut serving: JoinSet<()> = JoinSet::new();
-    match config.backend.clone() {
-        Backend::Kubo(kubo) => {
-            let node = KuboNode::with_peers(kubo, vec![others.clone()])
-                .map_err(|error| Error::from(error).context("ipfs_connector.ipfshttp.node_multiaddress"))?;
-            let node = Arc::new(node);
-            if let Some(ports) = gateway {
-                let source = BesideKubo {
-                    kubo: node.clone(),
-                    peers: Arc::new(Sources::new(vec![others]).for_reader(Reader::Stranger)),
-                    holders,
-                    pinset,
-                };
-                let records = Records { routers: config.routers.clone(), network: None };
-                let (denylist, gateway) = ports.prepare(source, records, names(), shutdown.clone()).await?;
-                serving.spawn(essential("IPFS gateway", gateway, shutdown.clone()));
-                serving.spawn(finite("denylists", denylist.watch(shutdown.clone()), shutdown.clone()));
-            }
-            let ran = run_with(config, listeners, node, None, surroundings, shutdown.clone()).await;
-            shutdown.trigger();
-            while serving.join_next().await.is_some() {}
-            ran
-        }
-        Backend::Embedded(embedded) => {
-            let embedded = EmbeddedConfig { routers: config.routers.clone(), shutdown: shutdown.clone(), ..embedded };
-            let node = EmbeddedNode::open(embedded, vec![others.clone()]).await?;
-            let names = gateway.is_some().then(names);
-            let running = async {
-                let denylist = match gateway.zip(names) {
-                    Some((ports, names)) => {
-                        let records = Records { routers: config.routers.clone(), network: node.network().cloned() };
-                        let source = ports.source(node.clone(), holders, pinset);
-                        let (denylist, gateway) = ports.prepare(source, records, names, shutdown.clone()).await?;
-                        serving.spawn(essential("IPFS gateway", gateway, shutdown.clone()));
-                        denylist
-                    }
-                    None => Denylist::load(config.denylists.clone()).await?,
-                };
-                serving.spawn(finite("denylists", denylist.clone().watch(shutdown.clone()), shutdown.clone()));
-                let rules = denylist.clone();
-                node.deny(move |cid| network::is_denied(&rules, cid));
-                let surroundings = Surroundings { denylist: denylist.clone(), ..surroundings.clone() };
-                let participant = node.network().cloned().map(|network| Participant {
-                    node: node.clone(),
-                    network,
-                    others,
-                    denylist,
-                    web_address: config.web_address.clone(),
-                });
-                run_with(config, listeners, Arc::new(node.clone()), participant, surroundings, shutdown.clone()).await
-            };
-            let ran = running.await;
-            // If `run_with` has failed, the gateway is still running and must be stopped.
-            shutdown.trigger();
-            while serving.join_next().await.is_some() {}
-            if let Some(data_folder) = &surroundings.data_folder
-                && let Err(error) = data_folder.note_if_used(&node)
-            {
-                tracing::warn!(%error, "cannot record the folder of the blocks");
-            }
-            node.close().await;
-            ran
-        }
-    }
+    shutdown.trigger();
+    ran
 }
 
 /// What the connector needs besides its IPFS node.
@@ -203,49 +121,8 @@ struct Surroundings {
     peers: PeersHandle,
     /// `None` with Kubo.
     data_folder: Option<DataFolder>,
+    disks: Disks,
     denylist: Denylist,
-}
-
-/// Runs the connector without a node while the disk of the embedded node is absent. Returns the listeners when the node
-/// can be opened, or `None` after `shutdown`.
-async fn wait_for_disk(
-    config: &Config,
-    listeners: Listeners,
-    surroundings: &Surroundings,
-    shutdown: &Shutdown,
-) -> Result<Option<Listeners>> {
-    let Some(data_folder) = &surroundings.data_folder else { return Ok(Some(listeners)) };
-    if !data_folder.is_absent() {
-        data_folder.note_if_emptied();
-        return Ok(Some(listeners));
-    }
-
-    let why = data_folder.absence_text();
-    tracing::error!("{why}");
-    let mut without_gateway = config.clone();
-    without_gateway.turn_gateway_off();
-    let end = Shutdown::new();
-    let node = Arc::new(AbsentNode::new(why));
-    let borrowed = duplicate(&listeners)?;
-    let running = async {
-        let ran = run_with(without_gateway, borrowed, node.clone(), None, surroundings.clone(), end.clone()).await;
-        end.trigger();
-        ran
-    };
-    let waiting = async {
-        end.race(shutdown.race(data_folder.wait_until_present())).await;
-        end.trigger();
-    };
-    tokio::join!(running, waiting, end.race(node.refuse_scrubs())).0?;
-    Ok(if shutdown.is_triggered() { None } else { Some(listeners) })
-}
-
-fn duplicate(listeners: &Listeners) -> Result<Listeners> {
-    let copy = |listener: &TcpListener| {
-        let socket = listener.as_fd().try_clone_to_owned().and_then(|socket| TcpListener::from_std(socket.into()));
-        socket.map_err(|error| Error::internal(format!("duplicate a socket: {error}")))
-    };
-    Ok(Listeners { grpc: copy(&listeners.grpc)?, metrics: listeners.metrics.as_ref().map(copy).transpose()? })
 }
 
 /// Like [`run`], but with an IPFS node and a peerset provided by the caller.
@@ -257,7 +134,7 @@ async fn run_with(
     surroundings: Surroundings,
     shutdown: Shutdown,
 ) -> Result<()> {
-    let Surroundings { channels, peers, data_folder, denylist } = surroundings;
+    let Surroundings { channels, peers, data_folder, disks, denylist } = surroundings;
     let own = config.tls.own();
     let folder = config.folder.join(FOLDER);
     let store = store::Store::open(&folder, config.tracker.policy, shutdown.clone()).await?;
@@ -301,11 +178,7 @@ async fn run_with(
         consensus: consensus.clone(),
         unfinished_pins: tracker::UnfinishedPins::default(),
     };
-    let store_folder = match &config.backend {
-        Backend::Embedded(embedded) => Some(embedded.folder.as_path()),
-        Backend::Kubo(_) => None,
-    };
-    let holds = holds::Holds::new(hold_table, tracker.clone(), own, store_folder);
+    let holds = holds::Holds::new(hold_table, tracker.clone(), own, config.backend.store_folder());
     let collector = Collector::new(tracker.clone(), holds.clone(), channels.clone(), peers.clone());
     let records =
         Records { routers: config.routers.clone(), network: node.embedded().and_then(EmbeddedNode::network).cloned() };
@@ -400,7 +273,7 @@ async fn run_with(
     let mut tasks: JoinSet<()> = JoinSet::new();
     let stop = || shutdown.clone();
     let identity = tracker::identity::NodeIdentity { store: store.clone(), queue, health: health.clone() };
-    let probe = tracker::probe::Probe { node: node.clone(), health: health.clone(), identity };
+    let probe = tracker::probe::Probe { node: node.clone(), health: health.clone(), identity, disks };
     let node_failures = tracker::node_failures::watch(store.clone(), health.clone(), stop());
     tasks.spawn(essential("node failures", node_failures, stop()));
     if let Some(node) = node.embedded().cloned() {

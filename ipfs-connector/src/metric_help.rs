@@ -25,6 +25,7 @@ pub const TEXTS: &[(&str, &str)] = &[
     ),
     ("pinfold_blocks_cached_bytes", "Size of the cache of content from the IPFS network"),
     ("pinfold_blocks_garbage_bytes", "Size of the blocks that the embedded node keeps although no pin needs them"),
+    ("pinfold_connector_disk_failed", "Whether a disk of this peer is read-only, failing, hanging or gone"),
     ("pinfold_connector_disk_full", "Whether this peer has no space for new pins"),
     ("pinfold_ipfs_gateway_blocked_total", "Requests blocked by a denylist since the start"),
     ("pinfold_ipfs_up", "Whether the IPFS node of this peer responds"),

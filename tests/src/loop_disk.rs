@@ -74,6 +74,18 @@ impl LoopDisk {
         assert_eq!(written, Err(std::io::ErrorKind::ReadOnlyFilesystem));
     }
 
+    /// Makes all writes wait until the result is dropped.
+    pub fn freeze(&self) -> impl Drop {
+        struct Frozen(PathBuf);
+        impl Drop for Frozen {
+            fn drop(&mut self) {
+                let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.0).status();
+            }
+        }
+        run(Command::new("fsfreeze").arg("--freeze").arg(&self.folder));
+        Frozen(self.folder.clone())
+    }
+
     /// Creates empty files until the disk has no free inodes. Returns their folder.
     pub fn fill_with_files(&self) -> PathBuf {
         let folder = self.folder.join("filler");

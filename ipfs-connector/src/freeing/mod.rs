@@ -136,6 +136,9 @@ impl Collector {
 
     async fn keep_for(&self, occasion: Occasion) -> Result<Keep> {
         let store = self.tracker.store.clone();
+        if let Some(failure) = self.tracker.health.current().disk_failure {
+            return Err(Error::unavailable(format!("gc: removed nothing, because {failure}")).into());
+        }
         if store.cursor().is_none() {
             let why = "gc: removed nothing, because this peer has not received the pinset yet; try again later";
             return Err(Error::unavailable(why).into());

@@ -142,6 +142,10 @@ impl Tracker for TrackerService {
     async fn node_settings(&self, _: Request<NodeSettingsCall>) -> Result<Response<NodeSettingsReply>, Status> {
         let node = &self.0.node;
         let data_folder = self.0.data_folder.as_ref();
+        if let Some(disk_failure) = self.0.health.current().disk_failure {
+            let backend = node.name().to_owned();
+            return Ok(Response::new(NodeSettingsReply { backend, disk_failure, ..NodeSettingsReply::default() }));
+        }
         if let Some(folder) = data_folder.filter(|folder| node.embedded().is_none() && folder.is_absent()) {
             let backend = node.name().to_owned();
             let absent_folder = folder.path().to_owned();
@@ -170,6 +174,7 @@ impl Tracker for TrackerService {
             network: node.embedded().and_then(|node| node.network()).map(crate::network::state),
             unpinned: self.0.collector.holds.unpinned_content().await,
             absent_folder: String::new(),
+            disk_failure: String::new(),
             emptied_seconds: data_folder.map_or(0, |folder| folder.emptied_seconds()),
             remains: remains.iter().map(|path| path.display().to_string()).collect(),
         }))

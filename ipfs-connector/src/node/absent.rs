@@ -1,5 +1,5 @@
-//! Stands in for an embedded node whose disk is absent. It is down, so the peer takes no pins, and others replace its
-//! copies.
+//! Stands in for an embedded node whose disk is absent or has failed. It is down, so the peer takes no pins, and others
+//! replace its copies.
 
 use std::time::Duration;
 

@@ -182,6 +182,7 @@ impl TestPeer {
             channels: channels.clone(),
             peers: self.peers.clone(),
             data_folder: None,
+            disks: Default::default(),
             denylist: Default::default(),
         };
         let stop = Shutdown::new();

@@ -3,12 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::stream::{self, StreamExt as _};
+use ipfs_unixfs::codec;
+use multihash_codetable::{Code, MultihashDigest as _};
+use pinfold_common::Cid;
 use pinfold_common::shutdown::Shutdown;
 use tokio::time::Instant;
 
 use super::identity::NodeIdentity;
-use crate::health::Health;
-use crate::node::{IpfsNode, NodeError, NodeId};
+use crate::disks::Disks;
+use crate::health::{Health, blames_disk};
+use crate::node::{Block, Blocks, IpfsNode, NodeError, NodeId};
 
 /// Interval between probes while the node is up.
 const INTERVAL_UP: Duration = Duration::from_secs(5);
@@ -21,16 +27,29 @@ pub struct Probe {
     pub node: Arc<dyn IpfsNode>,
     pub health: Health,
     pub identity: NodeIdentity,
+    pub disks: Disks,
+}
+
+/// Blocks that no node has yet, so that it must write them. They are garbage afterwards.
+pub fn random_blocks(count: usize) -> Blocks {
+    let blocks = stream::iter(0..count).map(|_| {
+        let data = Bytes::copy_from_slice(&rand::random::<[u8; 32]>());
+        Ok(Block { cid: Cid::new_v1(codec::RAW, Code::Sha2_256.digest(&data)), data })
+    });
+    blocks.boxed()
 }
 
 impl Probe {
     pub async fn run(self, shutdown: Shutdown) {
         let mut failures = 0;
+        let mut disk_changes = self.disks.subscribe();
         loop {
+            let Some(disk_failure) = shutdown.race(self.disk_failure()).await else { return };
+            self.health.set_disk_failure(disk_failure.clone());
             let asked_at = Instant::now();
-            let Some(answer) = shutdown.race(tokio::time::timeout(PROBE_DEADLINE, self.node.id())).await else {
-                return;
-            };
+            let asking =
+                async { disk_failure.map_or(Ok(()), |why| Err(NodeError::Down(why))).and(self.node.id().await) };
+            let Some(answer) = shutdown.race(tokio::time::timeout(PROBE_DEADLINE, asking)).await else { return };
             let answer =
                 answer.unwrap_or_else(|_| Err(NodeError::Timeout(format!("id: no answer within {PROBE_DEADLINE:?}"))));
             let answer = match answer {
@@ -48,12 +67,33 @@ impl Probe {
             let pause = async {
                 tokio::select! {
                     () = tokio::time::sleep(interval) => {}
+                    _ = disk_changes.changed() => {}
                     () = self.health.probe_requested(), if is_settled => {}
                 }
             };
             if shutdown.race(pause).await.is_none() {
                 return;
             }
+        }
+    }
+
+    /// The disk of Kubo is judged by Kubo's errors.
+    async fn disk_failure(&self) -> Option<String> {
+        let state = self.health.current();
+        if let Some(failure) = self.disks.failure() {
+            return Some(failure.to_string());
+        }
+        if self.node.embedded().is_some() || !state.suspects_disk {
+            return None;
+        }
+        match tokio::time::timeout(PROBE_DEADLINE, self.node.put_blocks(random_blocks(1))).await {
+            Ok(Err(error)) if blames_disk(&error) => {
+                // The error names the block, which differs each time.
+                let cause = error.to_string().rsplit(": ").next().unwrap_or_default().to_owned();
+                Some(format!("the disk of Kubo has failed: {cause}"))
+            }
+            Ok(Ok(_) | Err(_)) => None,
+            Err(_) => state.disk_failure,
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod damage;
 mod disks;
+mod failing_disks;
 mod fetching;
 mod moves;
 mod removals;

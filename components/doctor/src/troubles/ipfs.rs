@@ -23,6 +23,7 @@ const EMPTIED_NOTICE_SECONDS: u64 = 7 * 24 * 3600;
 pub fn settings(name: &str, node: &NodeSettingsReply, members: u64, now: i64) -> Vec<Finding> {
     [
         absent_disk(name, node),
+        failed_disk(name, node),
         emptied_store(name, node, now),
         remains(name, node),
         garbage_collection(name, node),
@@ -53,6 +54,27 @@ fn absent_disk(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
             new_disk_command(folder)
         ),
     ).with_command("ctl health ready"))
+}
+
+fn failed_disk(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
+    if node.disk_failure.is_empty() {
+        return None;
+    }
+    let replacing = match node.backend.as_str() {
+        "kubo" => "start Kubo with a new repository",
+        _ => "mount a new one in its place, and run the `ctl new-disk` command that `ctl doctor` then prints",
+    };
+    Some(Finding::new(
+        Severity::Failure,
+        "failed-disk",
+        format!("On {name}, {}.", node.disk_failure),
+        "The peer stores nothing, and deletes nothing. Other peers replace its copies after repin.ipfs_down_after, unless \
+         it is in maintenance.",
+        format!(
+            "Look for the cause with `dmesg` on {name}. The peer continues by itself when the disk works again. If it is \
+             broken, wait until `ctl health` shows no missing copies, unmount it, {replacing}."
+        ),
+    ).with_command("dmesg"))
 }
 
 fn emptied_store(name: &str, node: &NodeSettingsReply, now: i64) -> Option<Finding> {

@@ -107,7 +107,11 @@ fn node(own: &OwnFacts) -> Option<Finding> {
         return Some(Finding::new(Severity::Advice, "ipfs-notice", what, "The node works.", action));
     }
     // The finding about the disk says the same, and what to do.
-    if own.node_settings.as_ref().is_ok_and(|settings| !settings.absent_folder.is_empty()) {
+    if own
+        .node_settings
+        .as_ref()
+        .is_ok_and(|settings| !settings.absent_folder.is_empty() || !settings.disk_failure.is_empty())
+    {
         return None;
     }
     let action = match node.backend.as_str() {

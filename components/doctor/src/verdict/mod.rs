@@ -231,7 +231,12 @@ fn is_explained(finding: &Finding, verdict: &Verdict, own: PeerId) -> bool {
         UNKNOWN => about(peer).any(|other| other.severity == Severity::Failure),
         "not-ready" => has(&["lost-entries", "behind"]),
         "no-leader" => peer != own && about(own).any(|other| other.kind == "no-leader"),
-        alerts::KIND if finding.subject == pinfold_common::model::alert::IPFS => has(&["ipfs", "absent-disk"]),
+        alerts::KIND if finding.subject == pinfold_common::model::alert::IPFS => {
+            has(&["ipfs", "absent-disk", "failed-disk"])
+        }
+        alerts::KIND if finding.subject.starts_with(pinfold_common::model::alert::METRIC_PREFIX) => {
+            has(&["absent-disk", "failed-disk"])
+        }
         alerts::KIND => about(peer).any(|other| other.kind == "service" && other.subject == finding.subject),
         _ => false,
     }
