@@ -62,21 +62,32 @@ pub struct Settings {
 struct LastPing {
     detail: PingDetail,
     at: Instant,
-    /// Time of the first of several consecutive pings that reported the IPFS node as down. `None` if the last ping
-    /// reported it as up.
-    ipfs_down_since: Option<Instant>,
+    /// The times of the first and the last ping of the latest failure of the IPFS node or its connector.
+    failure: Option<(Instant, Instant)>,
 }
 
 impl LastPing {
+    /// A failure lasts until the node has worked for this time, so that a connector that crashes in a loop counts as down.
+    const RECOVERY: Duration = Duration::from_secs(60);
+
     fn new(detail: PingDetail, at: Instant, before: Option<&LastPing>) -> LastPing {
-        let since = before.and_then(|before| before.ipfs_down_since).unwrap_or(at);
-        LastPing { ipfs_down_since: detail.ipfs_down.then_some(since), detail: truncate_detail(detail), at }
+        let has_recovered = |before: &&LastPing| {
+            before
+                .failure
+                .is_some_and(|(_, last)| before.at > last && at.saturating_duration_since(last) > Self::RECOVERY)
+        };
+        let mut failure = before.filter(|before| !has_recovered(before)).and_then(|before| before.failure);
+        if detail.ipfs_down || detail.degraded.iter().any(|service| service == ServiceKind::Connector.name()) {
+            failure = Some((failure.map_or(at, |(first, _)| first), at));
+        }
+        LastPing { failure, detail: truncate_detail(detail), at }
     }
 
     /// Returns how long the IPFS node had been down when the last ping was sent. What has happened since then is
     /// unknown.
     fn ipfs_down_for(&self) -> Duration {
-        self.ipfs_down_since.map_or(Duration::ZERO, |since| self.at.saturating_duration_since(since))
+        let lasting = self.failure.filter(|(_, last)| *last == self.at);
+        lasting.map_or(Duration::ZERO, |(first, last)| last.saturating_duration_since(first))
     }
 }
 

@@ -523,6 +523,21 @@ fn the_down_time_of_a_node_is_what_its_peer_reported_without_interruption() {
     assert_eq!((fixture.verdict(1).ipfs_down, fixture.verdict(1).ipfs_down_for_ms), (false, 0));
 }
 
+#[test]
+fn a_connector_that_crashes_in_a_loop_counts_as_a_node_that_is_down() {
+    let mut fixture = fixture(2);
+    let crash_after = |seconds| {
+        fixture.ping(1);
+        fixture.advance(seconds);
+        let crashed = PingDetail { degraded: vec!["ipfs-connector".to_owned()], ..PingDetail::default() };
+        fixture.push(1, vec![metric(PING, 0)], Some(crashed));
+        let down_ms = fixture.verdict(1).ipfs_down_for_ms;
+        fixture.advance(1);
+        down_ms
+    };
+    assert_eq!([9, 9, 9, 90].map(crash_after), [0, 10_000, 20_000, 0]);
+}
+
 /// Even if the wall clocks of this peer and of other peers jump by an hour, there is no alert, and no member is
 /// suspected of having failed.
 // guarantees: G6

@@ -192,7 +192,9 @@ impl AwayDetector {
         self.ipfs_down.retain(|peer| observed.peers.member(peer).is_some());
         // If there is no report about a member, its last known state remains.
         for (peer, report) in observed.own.into_iter().flatten() {
-            if !after.is_zero() && report.is_alive && report.ipfs_down_for >= after {
+            let until = observed.peers.member(peer).and_then(|row| maintained_until(observed.settings, row.node_id));
+            let is_maintained = until.is_some_and(|until| observed.wall_seconds < until);
+            if !after.is_zero() && report.is_alive && report.ipfs_down_for >= after && !is_maintained {
                 self.ipfs_down.insert(peer.clone());
             } else if report.is_alive {
                 self.ipfs_down.remove(peer);

@@ -210,6 +210,10 @@ fn a_member_whose_ipfs_node_is_down_is_not_away() {
     down_for(&mut cluster, 60);
     let assessment = cluster.check();
     assert_eq!((assessment.ipfs_down, assessment.commands), ([peer(4).into()].into(), vec![]));
+    cluster.settings.insert(maintenance_key(4), i64::MAX.to_string());
+    assert!(cluster.check().ipfs_down.is_empty(), "in maintenance");
+    cluster.settings.clear();
+    cluster.check();
     cluster.own = None;
     assert_eq!(cluster.check().ipfs_down, [peer(4).into()].into(), "without a report, nothing changes");
     cluster.own = Some(report(&[]));
