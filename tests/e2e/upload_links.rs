@@ -165,6 +165,18 @@ async fn only_files_count_against_the_size_and_text_fields_have_their_own_limit(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_form_without_a_file_does_not_use_up_a_link_for_a_folder() {
+    let cluster = users::start(1).await;
+    let link = issue(&cluster, BOB, "max-size=1000&wrap-with-directory=true").await;
+    let field = Part { file_name: None, content_type: "text/plain", data: b"text" };
+
+    let reply = Request::new("POST", &link).multipart(&[field]).send(&cluster.peer(0).api).await.unwrap();
+
+    assert_eq!(reply.status, 400, "{}", reply.text());
+    assert_eq!(upload(&cluster, 0, &link, b"x").await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_expired_link_takes_no_upload_but_tells_its_result() {
     let cluster = users::start(1).await;
     let link = issue(&cluster, BOB, "max-size=9&lifetime=10s").await;

@@ -353,6 +353,9 @@ impl Upload {
     /// Fails if the destinations must not keep the content. `others` are further roots.
     async fn admit(&mut self, root: &Cid, others: &[Cid]) -> Result<()> {
         if let Some(link) = &self.params.link {
+            if self.blocks == 1 && self.params.shape.wrap_with_directory {
+                return Err(Error::invalid("no file was chosen"));
+            }
             super::link::claim(self.context.target.as_ref(), link, root, others).await?;
         }
         Ok(())
