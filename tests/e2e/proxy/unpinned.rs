@@ -80,6 +80,11 @@ async fn a_pin_displaces_the_oldest_upload_only_if_its_minimum_needs_that() {
     let cluster = start_peers(2, [limit, one_copy()].concat()).await;
     let rpc = Rpc(&cluster, ANN);
     let on_first = format!("pin=false&user-allocations={}", cluster.peer(0).peer_id);
+    rpc.add(&format!("user-allocations={}", cluster.peer(0).peer_id), 4, MB / 2).await.unwrap();
+    let pinned = content::bytes(4, MB / 2);
+    let parts = [Part::file("f", &pinned)];
+    rpc.send(&format!("add?wrap-with-directory=true&{on_first}"), &parts).await;
+    let frees_too_little = records(&cluster).await.remove(0);
     let old = rpc.add(&on_first, 1, 8 * MB).await.unwrap();
     let new = rpc.add(&on_first, 2, 8 * MB).await.unwrap();
     assert!(records(&cluster).await.iter().all(|record| record["peers"][0] == cluster.peer(0).peer_id.to_string()));
@@ -94,6 +99,7 @@ async fn a_pin_displaces_the_oldest_upload_only_if_its_minimum_needs_that() {
     assert!(code == 0 && !notes.contains("full"), "{notes}");
     wait_for_finding(&cluster, "unpinned-displaced").await;
     assert!(!rpc.has(&old).await && rpc.has(&new).await);
+    assert!(records(&cluster).await.contains(&frees_too_little));
 }
 
 #[tokio::test(flavor = "multi_thread")]

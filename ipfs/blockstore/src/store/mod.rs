@@ -41,7 +41,7 @@ pub use self::adoption::Adoption;
 pub use self::collection::{Collected, Cutoff, Rescued};
 pub use self::contents::{Contents, QUICK_LINKS};
 pub use self::holders::Holders;
-pub use self::holds::{Hold, Holding, OpenHold, Stage, UnfinishedUpload, UnpinnedSums};
+pub use self::holds::{Hold, Holding, KeptSizes, OpenHold, Stage, UnfinishedUpload, UnpinnedSums};
 pub use self::neighbours::Neighbours;
 pub use self::pins::PinRow;
 pub use self::put::Enqueued;

@@ -1,5 +1,7 @@
 //! Adds up the uploads without a pin. Each of these functions reads all their rows.
 
+use std::collections::HashMap;
+
 use crate::Result;
 use crate::store::Store;
 
@@ -14,6 +16,14 @@ pub struct UnpinnedSums {
     pub damaged: u64,
     /// The hold of one of them.
     pub damaged_hold: Option<u64>,
+}
+
+/// The size of the blocks that only kept uploads hold.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeptSizes {
+    pub total: u64,
+    /// By hold. A block that several of these uploads have counts for each.
+    pub of_holds: HashMap<u64, u64>,
 }
 
 impl Store {
@@ -33,8 +43,8 @@ impl Store {
         Ok(UnpinnedSums { kept_bytes, expiring_bytes, expiring_since, damaged, damaged_hold })
     }
 
-    /// Returns the size of the blocks that only kept uploads hold. This reads all their links.
-    pub async fn measure_kept(&self) -> Result<u64> {
+    /// This reads all links of the kept uploads.
+    pub async fn measure_kept(&self) -> Result<KeptSizes> {
         let query = "WITH RECURSIVE kept (id) AS (SELECT -id FROM holds WHERE stage = 6 AND is_kept),
             dag (node) AS (
                 SELECT child FROM kept CROSS JOIN links ON parent = kept.id
@@ -42,11 +52,22 @@ impl Store {
             shared (node) AS (
                 SELECT node FROM dag CROSS JOIN links l INDEXED BY parents ON l.child = node LEFT JOIN nodes p ON p.id = l.parent
                 WHERE l.parent < 0 AND l.parent NOT IN kept OR p.needed AND l.parent NOT IN dag
-                UNION SELECT child FROM shared CROSS JOIN links ON parent = node)
-            SELECT ifnull(sum(size), 0)
-            FROM (SELECT node / 8 AS block, count(*) AS own FROM dag WHERE node NOT IN shared GROUP BY 1)
-            CROSS JOIN blocks b ON b.id = block WHERE holds <= own";
-        self.shared.run("measure uploads", sqlx::query_scalar(query).fetch_one(&self.shared.database.readers)).await
+                UNION SELECT child FROM shared CROSS JOIN links ON parent = node),
+            freed (block, size) AS MATERIALIZED (
+                SELECT block, size FROM (SELECT node / 8 AS block, count(*) AS own FROM dag WHERE node NOT IN shared GROUP BY 1)
+                CROSS JOIN blocks b ON b.id = block WHERE holds <= own),
+            held (hold, node) AS (
+                SELECT -kept.id, child FROM kept CROSS JOIN links ON parent = kept.id
+                UNION SELECT hold, child FROM held CROSS JOIN links ON parent = node WHERE node NOT IN shared)
+            SELECT 0, ifnull(sum(size), 0) FROM freed
+            UNION ALL
+            SELECT hold, ifnull(sum(size), 0) FROM (SELECT DISTINCT hold, node / 8 AS block FROM held) JOIN freed USING (block)
+            GROUP BY hold";
+        let rows = sqlx::query_as::<_, (i64, u64)>(query).fetch_all(&self.shared.database.readers);
+        let rows = self.shared.run("measure uploads", rows).await?;
+        let mut of_holds: HashMap<u64, u64> =
+            rows.into_iter().map(|(hold, bytes)| (hold.cast_unsigned(), bytes)).collect();
+        Ok(KeptSizes { total: of_holds.remove(&0).unwrap_or(0), of_holds })
     }
 
     /// Returns the size of the garbage that no pin has left behind, and the running time at which its oldest part was

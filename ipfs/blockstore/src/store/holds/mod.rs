@@ -15,7 +15,7 @@ use serde_json::json;
 use sqlx::SqliteConnection;
 use tokio::sync::{mpsc, oneshot};
 
-pub use self::measuring::UnpinnedSums;
+pub use self::measuring::{KeptSizes, UnpinnedSums};
 pub(super) use self::open::{FIRST_ID, OpenHolds};
 pub use self::open::{Holding, OpenHold};
 pub use self::unfinished::UnfinishedUpload;

@@ -68,7 +68,10 @@ async fn repeated_and_pinned_blocks_free_no_space() {
     pin(&store, &leaves[1..]).await;
     store.settle().await.unwrap();
 
-    assert_eq!(store.measure_kept().await.unwrap(), 1000 + 2 * roots[0].data().len() as u64);
+    let sizes = store.measure_kept().await.unwrap();
+    let root_bytes = roots[0].data().len() as u64;
+    assert_eq!(sizes.total, 1000 + 2 * root_bytes);
+    assert_eq!(sizes.of_holds.into_values().collect::<Vec<_>>(), [1000 + root_bytes; 2]);
 }
 
 #[tokio::test]
