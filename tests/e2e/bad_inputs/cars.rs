@@ -32,17 +32,23 @@ fn header(roots: usize, version: u8) -> Vec<u8> {
     header_with(&vec![LINK; roots], version)
 }
 
-fn cid(codec: u64, data: &[u8]) -> Cid {
+pub fn cid(codec: u64, data: &[u8]) -> Cid {
     Cid::new_v1(codec, Code::Sha2_256.digest(data))
 }
 
 /// A valid CAR file with these blocks. The first block is the root.
 fn car(blocks: &[(u64, &[u8])]) -> Vec<u8> {
+    car_with_roots(blocks, 1)
+}
+
+/// The first `roots` blocks are the roots.
+pub fn car_with_roots(blocks: &[(u64, &[u8])], roots: usize) -> Vec<u8> {
     let blocks: Vec<(Cid, &[u8])> = blocks.iter().map(|(codec, data)| (cid(*codec, data), *data)).collect();
-    let root = blocks[0].0.to_bytes();
-    let root = [&[0xd8, 0x2a, 0x58, root.len() as u8 + 1, 0][..], &root].concat();
+    let link = |root: Vec<u8>| [&[0xd8, 0x2a, 0x58, root.len() as u8 + 1, 0][..], &root].concat();
+    let links: Vec<Vec<u8>> = blocks[..roots].iter().map(|(cid, _)| link(cid.to_bytes())).collect();
+    let links: Vec<&[u8]> = links.iter().map(Vec::as_slice).collect();
     let sections = blocks.iter().flat_map(|(cid, data)| section(&[&cid.to_bytes(), *data].concat()));
-    header_with(&[&root], 1).into_iter().chain(sections).collect()
+    header_with(&links, 1).into_iter().chain(sections).collect()
 }
 
 /// A CAR file of version 2. `offset` and `size` describe the embedded file, and may be wrong.

@@ -4,7 +4,7 @@
 //! Where IPFS Cluster defines a status or message, Pinfold uses the same. For compatibility, Pinfold also accepts some
 //! questionable values: names can contain any text, and an unknown mode means "recursive".
 
-mod cars;
+pub mod cars;
 mod config;
 mod exports;
 mod fields;

@@ -1,6 +1,7 @@
 //! Uploads without a pin, where they meet other features.
 
 use ::ctl::local::cluster::Ipfs;
+use ipfs_unixfs::codec::RAW;
 use pinfold_common::config::Overrides;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::consensus::space_client::SpaceClient;
@@ -14,6 +15,7 @@ use pinfold_tests::stored::{self, Damage};
 use serde_json::{Value, json};
 
 use super::as_kubo::{Rpc, add_tenants, start, start_peers, with_tenants};
+use crate::bad_inputs::cars;
 use crate::users::{ANN, BOB, EVE, as_ann, ctl};
 
 const MB: usize = 1_000_000;
@@ -163,6 +165,19 @@ async fn a_pin_ends_no_upload_that_came_after_it() {
     ctl(&cluster, 0, &["pin", "rm", "--wait", &folder], "").await;
     assert_eq!(records(&cluster).await.iter().map(|record| &record["roots"][0]).collect::<Vec<_>>(), [&file]);
     assert!(is_served(&cluster, &file).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_of_one_root_is_not_paid_by_the_other_roots_of_its_upload() {
+    let cluster = with_tenants().await;
+    let bob = Rpc(&cluster, BOB);
+    let data = [1, 2, 3].map(|seed| content::bytes(seed, 3 * MB / 2));
+    let car = cars::car_with_roots(&data.each_ref().map(|data| (RAW, &data[..])), 3);
+    assert_eq!(bob.send("dag/import?pin-roots=false", &[Part::file("f", &car)]).await.status, 200);
+
+    let pinned = bob.call(&format!("pin/add?arg={}", cars::cid(RAW, &data[0]))).await;
+
+    assert!(pinned.text().contains("quota"), "{}", pinned.text());
 }
 
 #[tokio::test(flavor = "multi_thread")]

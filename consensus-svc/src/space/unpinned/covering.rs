@@ -39,8 +39,6 @@ pub struct Search<'a> {
     pub account: Option<u64>,
     /// The pins of this user count too, for the other roots of a record that has several.
     pub user: Option<&'a str>,
-    /// A record counts as soon as one of its roots is the root of a DAG, if it has brought all of that.
-    pub counts_any_root: bool,
 }
 
 #[derive(Default)]
@@ -97,8 +95,7 @@ impl Search<'_> {
             for record in cluster.state.records(some.iter().copied()).await.map_err(unreadable)? {
                 let keys = &reached[&record.id];
                 let has_root = keys.keys().any(|key| own_keys.contains(key));
-                if (has_root && self.counts_any_root && record.is_closed) || self.covers(cluster, &record, keys).await?
-                {
+                if self.covers(cluster, &record, keys).await? {
                     found.has_root |= has_root;
                     found.records.push((record.id, record.kept_bytes));
                 }
@@ -170,13 +167,7 @@ pub async fn pinned_by(cluster: &Cluster, user: &str, cids: &[CidBytes], may_be_
 /// Finds and remembers the credit for a pin. Returns whether there is any.
 pub(super) async fn find_credit(cluster: &Cluster, account: u64, user: &str, cid: &Cid, deadline: Instant) -> bool {
     let index = cluster.state.applied_index();
-    let search = Search {
-        dags: vec![(*cid, index)],
-        account: Some(account),
-        user: Some(user),
-        counts_any_root: true,
-        ..Search::default()
-    };
+    let search = Search { dags: vec![(*cid, index)], account: Some(account), user: Some(user), ..Search::default() };
     let found = search.run(cluster, deadline).await.unwrap_or_default();
     let bytes = found.records.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
     cluster.credits.set(account, cid.into(), Credit { bytes, index });
