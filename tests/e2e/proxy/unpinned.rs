@@ -181,6 +181,18 @@ async fn a_pin_of_one_root_is_not_paid_by_the_other_roots_of_its_upload() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_purge_says_that_it_could_not_ask_the_peer_with_the_content() {
+    let cluster = start_peers(2, one_copy()).await;
+    let [_, folder] = add_folder(&Rpc(&cluster, ANN), 1).await;
+    let keeper = cluster.index_of(&records(&cluster).await[0]["peers"][0].as_str().unwrap().parse().unwrap());
+    cluster.peer(keeper).service(ServiceKind::Connector).unwrap().kill().await;
+
+    let (_, _, notes) = cluster.run_ctl(1 - keeper, &["pin", "rm", "--purge", &folder]).await;
+
+    assert!(notes.contains("may still have the content"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_is_not_kept_ends_after_an_hour() {
     let clocks = ShiftableClocks::compile();
     let ipfs = Ipfs::Embedded { gateways: Vec::new() };

@@ -47,7 +47,7 @@ pub struct Found {
     pub records: Vec<(u64, u64)>,
     /// Whether each DAG has been listed by a peer that has all of it.
     pub is_exhaustive: bool,
-    /// Whether the search has stopped at its limit of time or of records.
+    /// Whether the search may have missed records, because of a silent peer, or its limit of time or of records.
     pub is_cut: bool,
     /// Whether the root of a DAG is a root of one of the records.
     pub has_root: bool,
@@ -74,12 +74,16 @@ impl Search<'_> {
                 .boxed()
         };
         let mut replies = stream::select_all(clients.map(ask).collect::<Vec<_>>());
+        let mut has_silent_peer = false;
         while !unlisted.is_empty()
             && reached.len() < MAX_FOUND
             && let Ok(Some(reply)) = timeout_at(deadline, replies.next()).await
         {
             // Another peer may have the blocks.
-            let Ok(reply) = reply else { continue };
+            let Ok(reply) = reply else {
+                has_silent_peer = true;
+                continue;
+            };
             if let Some(position) = reply.whole_root {
                 unlisted.remove(&position);
             }
@@ -88,7 +92,8 @@ impl Search<'_> {
         }
         drop(replies);
 
-        let is_cut = !unlisted.is_empty() && (reached.len() >= MAX_FOUND || Instant::now() >= deadline);
+        let is_cut =
+            !unlisted.is_empty() && (has_silent_peer || reached.len() >= MAX_FOUND || Instant::now() >= deadline);
         let mut found = Found { is_exhaustive: unlisted.is_empty(), is_cut, ..Found::default() };
         let ids: Vec<u64> = reached.keys().copied().collect();
         for some in ids.chunks(RECORDS_AT_ONCE) {
