@@ -124,7 +124,8 @@ impl Operations {
     }
 
     /// Returns the removals that a restore or a purge is about, the newest first. Without an owner, these are the
-    /// user's own, or for an administrator the last ones of a CID that is not pinned.
+    /// user's own, or for an administrator the last ones of a CID that is not pinned, unless only earlier
+    /// ones can be restored.
     pub(super) async fn chosen_removals(
         &self,
         user: &User,
@@ -138,7 +139,8 @@ impl Operations {
         let owner = owner.or((is_pinned || !user.is_admin()).then(|| user.name()));
         let mut removals = self.removals(user, Selection::Cid(cid.to_bytes()), owner).await?.removals;
         if owner.is_none() {
-            let last = removals.first().map(|removal| removal.index);
+            let last =
+                removals.iter().find(|removal| !removal.purged).or(removals.first()).map(|removal| removal.index);
             removals.retain(|removal| Some(removal.index) == last);
         }
         Ok(removals)

@@ -193,6 +193,19 @@ async fn a_purge_says_that_it_could_not_ask_the_peer_with_the_content() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_purge_of_an_own_upload_does_not_hide_the_removed_pin_of_another_user() {
+    let cluster = with_tenants().await;
+    let cid = Rpc(&cluster, EVE).add("", 1, 1000).await.unwrap();
+    Rpc(&cluster, EVE).ok(&format!("pin/rm?arg={cid}")).await;
+    Rpc(&cluster, BOB).add("pin=false", 1, 1000).await.unwrap();
+    ctl(&cluster, 0, &[AS_BOB, "pin", "rm", "--purge", &cid], "").await;
+
+    as_ann(&cluster, 0, &["pin", "restore", &cid], "").await;
+
+    assert!(Rpc(&cluster, EVE).ok("pin/ls").await.text().contains(&cid));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_is_not_kept_ends_after_an_hour() {
     let clocks = ShiftableClocks::compile();
     let ipfs = Ipfs::Embedded { gateways: Vec::new() };
