@@ -221,17 +221,20 @@ fn removal_mark(account: u64) -> String {
     format!("{REMOVED_ACCOUNT}{}", id_text(account))
 }
 
-/// Awaits a pin for those users of its new and changed requests who have records.
+/// Awaits a pin for the users who have records, and whose requests did not cover this much of it before.
 pub(super) fn await_new_requests(view: &mut View, index: u64, before: Option<&Pin>, pin: &Pin) {
     if view.unpinned_sums.of_accounts.is_empty() {
         return;
     }
     let earlier = before.map(Requests::without_labels).unwrap_or_default();
-    for request in Requests::without_labels(pin).0.iter().filter(|request| !earlier.0.contains(request)) {
+    for request in &Requests::without_labels(pin).0 {
         let user = request.owner.payer();
+        if earlier.of_user(user).any(|before| request.is_direct() || !before.is_direct()) {
+            continue;
+        }
         let account = account_of(&view.accounts, user);
         if view.unpinned_sums.of_accounts.contains_key(&account) {
-            let pin = UploaderPin { account, user: user.to_owned(), cid: pin.cid.clone(), index };
+            let pin = UploaderPin { account, user: user.to_owned(), cid: pin.cid.clone(), index, only_root: false };
             view.dirty.unpinned.pins.push(PinChange::Await(pin));
         }
     }

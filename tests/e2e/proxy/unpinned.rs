@@ -168,6 +168,22 @@ async fn a_pin_ends_no_upload_that_came_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_old_pin_ends_no_later_upload_when_it_is_renamed_or_uploaded_again() {
+    let cluster = start(Vec::new()).await;
+    let rpc = Rpc(&cluster, ANN);
+    let [_, folder] = add_folder(&rpc, 1).await;
+    cluster.rest(0).post(&format!("/pins/{folder}")).await;
+    eventually("the end of the record", || async { records(&cluster).await.is_empty() }).await;
+    let file = rpc.add("pin=false", 1, 100_000).await.unwrap();
+
+    cluster.rest(0).post(&format!("/pins/{folder}?name=other")).await;
+    add_folder(&rpc, 1).await;
+
+    eventually("the end of the folder's record", || async { records(&cluster).await.len() <= 1 }).await;
+    assert_eq!(records(&cluster).await.iter().map(|record| &record["roots"][0]).collect::<Vec<_>>(), [&file]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pin_of_one_root_is_not_paid_by_the_other_roots_of_its_upload() {
     let cluster = with_tenants().await;
     let bob = Rpc(&cluster, BOB);

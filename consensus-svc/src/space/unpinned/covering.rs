@@ -25,7 +25,7 @@ pub const SEARCH_TIME: Duration = Duration::from_secs(4);
 const MAX_FOUND: usize = 200_000;
 const RECORDS_AT_ONCE: usize = 256;
 
-/// A CID, and the log index after which a record no longer counts as lying within it.
+/// A CID, and the log index after which a record no longer counts as lying within it, unless it is its root.
 pub type Top = (Cid, u64);
 /// By record and root key, the highest index of the tops that have reached this root.
 type Reached = HashMap<u64, HashMap<u64, u64>>;
@@ -58,8 +58,8 @@ impl Search<'_> {
         let mut unlisted: HashSet<u32> = (0..self.dags.len() as u32).collect();
         let own_keys: HashSet<u64> =
             self.dags.iter().flat_map(|(cid, _)| [root_key(cid), root_key(&as_raw(cid))]).collect();
-        let of_dags = self.dags.iter().map(|(cid, index)| (root_key(cid), *index));
-        let of_blocks = self.dags.iter().chain(&self.blocks).map(|(cid, index)| (root_key(&as_raw(cid)), *index));
+        let of_dags = self.dags.iter().map(|(cid, _)| (root_key(cid), u64::MAX));
+        let of_blocks = self.dags.iter().chain(&self.blocks).map(|(cid, _)| (root_key(&as_raw(cid)), u64::MAX));
         let mut reached = Reached::new();
         self.note(cluster, of_dags.chain(of_blocks).collect(), &mut reached).await?;
 
@@ -172,6 +172,11 @@ pub async fn pinned_by(cluster: &Cluster, user: &str, cids: &[CidBytes], may_be_
 /// Finds and remembers the credit for a pin. Returns whether there is any.
 pub(super) async fn find_credit(cluster: &Cluster, account: u64, user: &str, cid: &Cid, deadline: Instant) -> bool {
     let index = cluster.state.applied_index();
+    // A pin that has been complete before ends no further records.
+    let pin = cluster.state.get(&cid.to_bytes()).await.unwrap_or_default().filter(|pin| pin.stored);
+    if pin.is_some_and(|pin| Requests::without_labels(&pin).of_user(user).any(|request| !request.is_direct())) {
+        return false;
+    }
     let search = Search { dags: vec![(*cid, index)], account: Some(account), user: Some(user), ..Search::default() };
     let found = search.run(cluster, deadline).await.unwrap_or_default();
     let bytes = found.records.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);

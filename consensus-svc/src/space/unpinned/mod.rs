@@ -101,7 +101,8 @@ pub async fn find_room(cluster: &Cluster, user: &str, cid: Option<&Cid>, deadlin
     if let Some(cid) = cid.filter(|_| has_credit).map(CidBytes::from)
         && cluster.state.get(&cid).await.is_ok_and(|pin| pin.is_some_and(|pin| !pin.stored))
     {
-        let _ = commit(cluster, term, awaiting(account, user, vec![cid]), 0).await;
+        let whole = UploaderPin { account, user: user.to_owned(), cid: cid.into(), ..UploaderPin::default() };
+        let _ = commit(cluster, term, vec![Change::AwaitPin(whole)], 0).await;
     }
     has_credit || sum() < before
 }
@@ -214,10 +215,11 @@ pub async fn cancel(cluster: &Cluster, term: u64, id: u64, user: Option<&str>) -
     Ok(Some(record))
 }
 
-/// Makes these pins replace the records within them that exist now.
+/// Makes these pins replace the records of their own roots.
 fn awaiting(account: u64, user: &str, pins: Vec<CidBytes>) -> Vec<Change> {
-    let change =
-        |cid: CidBytes| Change::AwaitPin(UploaderPin { account, user: user.to_owned(), cid: cid.into(), index: 0 });
+    let change = |cid: CidBytes| {
+        Change::AwaitPin(UploaderPin { account, user: user.to_owned(), cid: cid.into(), index: 0, only_root: true })
+    };
     pins.into_iter().map(change).collect()
 }
 

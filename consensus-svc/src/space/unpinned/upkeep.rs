@@ -170,7 +170,8 @@ async fn end_pinned(cluster: &Cluster, term: u64, awaited: &[UploaderPin], unsto
     // A record that changes after the pins were read may belong to an upload that has followed their removal.
     let index = cluster.state.applied_index();
     let has_records = cluster.state.unpinned_sums().of_accounts.contains_key(account);
-    let awaited_at: HashMap<CidBytes, u64> = awaited.iter().map(|pin| (pin.cid().clone(), pin.index)).collect();
+    let mut awaited_at: HashMap<CidBytes, u64> = awaited.iter().map(|pin| (pin.cid().clone(), 0)).collect();
+    awaited_at.extend(awaited.iter().filter(|pin| !pin.only_root).map(|pin| (pin.cid().clone(), pin.index)));
     let cids: Vec<CidBytes> = awaited_at.keys().cloned().collect();
     let mut pins = cluster.state.get_many(&cids).await.map_err(unreadable)?;
     pins.retain(|_, pin| has_records && Requests::without_labels(pin).of_user(user).next().is_some());

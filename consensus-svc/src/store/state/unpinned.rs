@@ -54,6 +54,11 @@ fn message_in<M: Message + Default>(row: &SqliteRow) -> Result<M> {
     decode(value(row, "an upload")?, "an upload")
 }
 
+/// A pin can be awaited in both ways at once.
+fn row_key(pin: &UploaderPin) -> Vec<u8> {
+    [&pin.cid[..], if pin.only_root { b"\0" } else { b"" }].concat()
+}
+
 fn list(numbers: impl IntoIterator<Item = u64>) -> String {
     serde_json::Value::from_iter(numbers.into_iter().map(u64::cast_signed)).to_string()
 }
@@ -121,7 +126,7 @@ impl Rows {
             };
             self.write_row(sql, value, |arguments| {
                 arguments.add(pin.account.cast_signed())?;
-                arguments.add(&pin.cid)?;
+                arguments.add(row_key(pin))?;
                 arguments.add(pin.index.cast_signed())
             })
             .await?;
@@ -235,7 +240,7 @@ impl State {
     pub async fn uploader_pins(&self, after: Option<&UploaderPin>) -> Result<Vec<UploaderPin>> {
         let sql = "SELECT v, sum FROM uploader_pins WHERE (account, cid) > (?, ?) ORDER BY account, cid LIMIT +?";
         let account = after.map_or(i64::MIN, |pin| pin.account.cast_signed());
-        let cid = after.map(|pin| pin.cid.clone()).unwrap_or_default();
+        let cid = after.map(row_key).unwrap_or_default();
         self.select_messages(sqlx::query(sql).bind(account).bind(cid).bind(PAGE as i64)).await
     }
 }
