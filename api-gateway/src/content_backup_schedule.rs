@@ -13,6 +13,8 @@ pub struct Schedule {
     pub target: String,
     pub interval: Duration,
     pub keep: Keep,
+    /// Whether the backups have the private keys of names.
+    pub with_keys: bool,
     pub worker: Worker,
 }
 
@@ -20,6 +22,7 @@ impl Schedule {
     /// Returns `None` if there is no target.
     pub fn of(file: &File) -> Result<Option<Schedule>> {
         let target = file.string("backup.target")?.to_owned();
+        let with_keys = file.bool("backup.target_with_keys")?;
         if target.is_empty() {
             return Ok(None);
         }
@@ -39,6 +42,12 @@ impl Schedule {
             monthly: Some(number("backup.target_keep_monthly")?),
             interval: Some(interval),
         };
-        Ok(Some(Schedule { target, interval, keep, worker: Worker::in_one_step(WORKER, "byte").startable() }))
+        Ok(Some(Schedule {
+            target,
+            interval,
+            keep,
+            with_keys,
+            worker: Worker::in_one_step(WORKER, "byte").startable(),
+        }))
     }
 }

@@ -19,6 +19,7 @@ const MAX_PEERNAME_BYTES: usize = 256;
 const MAX_ADDRESSES: usize = 32;
 const MAX_TEXT_BYTES: usize = 256;
 const MAX_DEGRADED: usize = 8;
+const MAX_UNHEARD: usize = 64;
 const MAX_FINDINGS: usize = 24;
 const MAX_SENTENCE_BYTES: usize = 1024;
 
@@ -108,7 +109,16 @@ pub fn truncate_troubles(report: TroubleReport) -> TroubleReport {
         peer_id: peer_from_bytes(&finding.peer_id).map(|peer| peer.to_bytes()).unwrap_or_default(),
         subject: truncate(finding.subject, MAX_TEXT_BYTES),
     });
-    TroubleReport { findings: findings.collect(), default_copies: truncate(report.default_copies, MAX_TEXT_BYTES) }
+    let mut duties = report.duties;
+    if let Some(duties) = &mut duties {
+        duties.unheard_peers.retain(|peer| peer_from_bytes(peer).is_ok());
+        duties.unheard_peers.truncate(MAX_UNHEARD);
+    }
+    TroubleReport {
+        findings: findings.collect(),
+        default_copies: truncate(report.default_copies, MAX_TEXT_BYTES),
+        duties,
+    }
 }
 
 pub fn truncate_ipfs(ipfs: IpfsId) -> IpfsId {

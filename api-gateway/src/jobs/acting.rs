@@ -8,8 +8,8 @@ use pinfold_common::model::peerset::{PeerInfo, View};
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::monitor::Alert;
 
-/// The leader acts. While its monitor or its gateway is down, the first eligible peer acts whose own are up. Peers on
-/// which another service is down come last.
+/// The leader acts. If it is not eligible, or while its monitor or its gateway is down, the first eligible peer acts whose
+/// own are up. Peers on which another service is down come last.
 pub fn acts(own: &PeerId, view: &View, alerts: &[Alert], is_eligible: impl Fn(&PeerInfo) -> bool) -> bool {
     let has_alert = |peer: &PeerId, subjects: [&str; 2]| {
         let id = peer.to_bytes();
@@ -22,7 +22,8 @@ pub fn acts(own: &PeerId, view: &View, alerts: &[Alert], is_eligible: impl Fn(&P
     let Some(leader) = &view.leader else { return false };
     let eligible = view.peerset.peers.iter().filter(|peer| is_eligible(peer)).map(|peer| &peer.peer_id);
     let first = eligible.filter(|peer| !is_down(peer)).min_by_key(|peer| (is_impaired(peer), **peer));
-    leader == own || is_down(leader) && first == Some(own)
+    let is_unable = is_down(leader) || view.peerset.get(leader).is_some_and(|leader| !is_eligible(leader));
+    leader == own || is_unable && first == Some(own)
 }
 
 /// Whether a peer may stand in for the leader's gateway with lists and mirrors. Before 0.5.0, a peer never does, and a
@@ -48,8 +49,8 @@ mod tests {
         acting_beside(None, wire_versions, down)
     }
 
-    /// `failed` is a further service that is down, with the position of its peer.
-    fn acting_beside(failed: Option<(usize, ServiceKind)>, wire_versions: [&str; 3], down: &[usize]) -> Vec<usize> {
+    /// The peer with the highest ID leads.
+    fn view(wire_versions: [&str; 3]) -> View {
         let mut ids = [(); 3].map(|()| Identity::generate().peer_id);
         ids.sort();
         let row = |at: usize| types::Peer {
@@ -58,7 +59,13 @@ mod tests {
             ..types::Peer::default()
         };
         let peerset = PeerSet::try_from(types::PeerSet { peers: (0..3).map(row).collect(), ..Default::default() });
-        let view = View { leader: Some(ids[2]), peerset: peerset.unwrap(), ..View::default() };
+        View { leader: Some(ids[2]), peerset: peerset.unwrap(), ..View::default() }
+    }
+
+    /// `failed` is a further service that is down, with the position of its peer.
+    fn acting_beside(failed: Option<(usize, ServiceKind)>, wire_versions: [&str; 3], down: &[usize]) -> Vec<usize> {
+        let view = view(wire_versions);
+        let ids: Vec<PeerId> = view.peerset.peers.iter().map(|peer| peer.peer_id).collect();
         let alert = |(at, service): (usize, ServiceKind)| Alert {
             peer_id: ids[at].to_bytes(),
             subject: service.name().to_owned(),
@@ -83,6 +90,14 @@ mod tests {
             assert_eq!(acting_beside(Some((0, service)), ["1.4"; 3], &[2]), [1]);
             assert_eq!(acting_beside(Some((0, service)), ["1.4"; 3], &[1, 2]), [0]);
         }
+    }
+
+    #[test]
+    fn a_leader_that_cannot_do_a_job_has_a_stand_in() {
+        let view = view(["1.4"; 3]);
+        let is_eligible = |peer: &PeerInfo| Some(peer.peer_id) != view.leader;
+        let mut others = view.peerset.peers.iter().filter(|peer| is_eligible(peer));
+        assert!(others.any(|peer| acts(&peer.peer_id, &view, &[], is_eligible)));
     }
 
     #[test]

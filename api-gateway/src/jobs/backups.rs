@@ -125,7 +125,8 @@ impl Schedule {
         let target = Target::for_push(&self.target, scratch, &known).await?;
         let used_target = target_id(&self.target);
         self.record(cluster, RecordBackupCall { used_target, ..RecordBackupCall::default() }).await?;
-        let pushed = pinfold_backup::push(&target, cluster, self.keep, progress).await?;
+        let pushed =
+            pinfold_backup::push(&target, &Source { cluster, with_keys: self.with_keys }, self.keep, progress).await?;
         if let Some(pin) = pushed.missing.pins.first() {
             let message = format!("the backup is incomplete: no available peer has all blocks of {pin}");
             return Err(Error::unavailable(message));
@@ -161,13 +162,18 @@ pub async fn withdraw_failure(cluster: Arc<Cluster>, shutdown: Shutdown) {
     shutdown.race(work).await;
 }
 
+struct Source<'a> {
+    cluster: &'a Cluster,
+    with_keys: bool,
+}
+
 #[tonic::async_trait]
-impl BackedUpCluster for Cluster {
+impl BackedUpCluster for Source<'_> {
     async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
         const WHAT: &str = "export the pinset";
-        let request = ExportCall { consistent: true, objects: true, accounts: true, name_keys: false };
-        let replies = call(WHAT, EXPORT_DEADLINE, self.streams().state().export(request)).await?;
-        let cluster_id = self.view().peerset.cluster_id.clone();
+        let request = ExportCall { consistent: true, objects: true, accounts: true, name_keys: self.with_keys };
+        let replies = call(WHAT, EXPORT_DEADLINE, self.cluster.streams().state().export(request)).await?;
+        let cluster_id = self.cluster.view().peerset.cluster_id.clone();
         Ok(replies
             .map_ok(move |reply| public_export(reply, &cluster_id))
             .map_err(|status| explain_call(WHAT, status))
@@ -175,18 +181,20 @@ impl BackedUpCluster for Cluster {
     }
 
     async fn blocks(&self, cids: Vec<Cid>, peer: &[u8]) -> Result<BoxStream<'static, Result<Verified>>> {
-        let blocks = fanout::read_blocks(self, cids, peer_from_bytes(peer).unwrap_or(self.own), None).await?;
+        let blocks =
+            fanout::read_blocks(self.cluster, cids, peer_from_bytes(peer).unwrap_or(self.cluster.own), None).await?;
         Ok(blocks.map_ok(|(_, block)| block).boxed())
     }
 
     async fn status(&self, cid: &[u8]) -> Result<Vec<api::PeerStatus>> {
-        let pin = self.get(cid.to_vec(), Consistency::Local).await?.pin;
+        let pin = self.cluster.get(cid.to_vec(), Consistency::Local).await?.pin;
         let cid = cid_from_bytes(cid)?;
-        let status = fanout::status_one(self, &cid, pin, fanout::Scope::AllPeers, fanout::Asked::Holders).await?;
+        let status =
+            fanout::status_one(self.cluster, &cid, pin, fanout::Scope::AllPeers, fanout::Asked::Holders).await?;
         Ok(status.peers)
     }
 
     async fn is_pinned(&self, cid: &[u8]) -> Result<bool> {
-        Ok(self.get(cid.to_vec(), Consistency::Linearizable).await?.pin.is_some())
+        Ok(self.cluster.get(cid.to_vec(), Consistency::Linearizable).await?.pin.is_some())
     }
 }

@@ -27,7 +27,8 @@ async fn keep_reporting(doctor: &Doctor, cluster: &Cluster) -> Result<()> {
     let mut interval = MIN_INTERVAL;
     loop {
         let was_ready = cluster.view().ready;
-        let found = troubles(&doctor.own_facts().await?);
+        let own = doctor.own_facts().await?;
+        let found = troubles(&own);
         let found_keys: Vec<String> = found.iter().map(Finding::key).collect();
         let longest = if is_well(&found) { MAX_INTERVAL } else { MAX_TROUBLED_INTERVAL };
         interval = if found_keys == keys { longest.min(interval * 2) } else { MIN_INTERVAL };
@@ -36,7 +37,7 @@ async fn keep_reporting(doctor: &Doctor, cluster: &Cluster) -> Result<()> {
         let next_check = Instant::now() + interval;
         loop {
             // If the monitor is down, the other peers notice that themselves.
-            if let Err(error) = doctor.report(found.clone()).await {
+            if let Err(error) = doctor.report(&own, found.clone()).await {
                 tracing::debug!(%error, "cannot report the troubles of this peer");
             }
             sleep(REPEAT_INTERVAL.min(next_check.saturating_duration_since(Instant::now()))).await;

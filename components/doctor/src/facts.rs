@@ -1,6 +1,6 @@
 //! What the verdict is made from: the answers of this peer's services, and what they know about the other peers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -80,6 +80,11 @@ pub struct Facts {
     pub troubles: Result<BTreeMap<PeerId, Vec<Finding>>>,
     /// The default number of copies that each peer has reported.
     pub default_copies: BTreeMap<PeerId, String>,
+    /// The members that each peer does not hear, if it has reported that.
+    pub unheard: BTreeMap<PeerId, Vec<PeerId>>,
+    pub without_webhook: BTreeSet<PeerId>,
+    /// The peers whose scheduled backups leave out the keys of names.
+    pub backing_up_without_keys: BTreeSet<PeerId>,
     /// The leader's answer. `None` if there is no leader.
     pub repairs: Option<Result<RepinStatusReply>>,
     /// The number of unpins that wait for approval. Peers that are known to have failed are not asked.
@@ -101,6 +106,15 @@ impl OwnFacts {
     pub fn monitored(&self, peer: &PeerId) -> Option<&Verdict> {
         let id = peer.to_bytes();
         self.monitor.as_ref().ok()?.verdicts.iter().find(|verdict| verdict.peer_id == id)
+    }
+
+    /// Names a peer in a command: by its name, unless another peer has it too, or a shell would change it.
+    pub fn argument_for(&self, peer: &PeerId) -> String {
+        let name = self.name_of(peer);
+        let is_unique = self.peerset.peers.iter().filter(|info| info.name == name).count() == 1;
+        let is_plain = name.starts_with(char::is_alphanumeric)
+            && name.chars().all(|letter| letter.is_alphanumeric() || "._-".contains(letter));
+        if is_unique && is_plain { name } else { peer.to_string() }
     }
 
     pub fn name_of(&self, peer: &PeerId) -> String {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, future, stream};
 use pinfold_common::config::File;
 use pinfold_common::config::keys::Key;
-use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::ids::{peer_from_bytes, peers_from_bytes};
 use pinfold_common::machine::member::RemovedMarker;
 use pinfold_common::model::peerset::{PeerInfo, PeerSet, load_peerset};
 use pinfold_common::model::zone;
@@ -128,11 +128,21 @@ impl Doctor {
             tokio::join!(call("list alerts", OWN_DEADLINE, monitor.alerts(AlertsCall {})), self.reports());
         let copies_of = |(peer, report): (&PeerId, &TroubleReport)| (*peer, report.default_copies.clone());
         let default_copies = reports.iter().flatten().map(copies_of).collect();
+        let duties = || reports.iter().flatten().filter_map(|(peer, report)| Some((*peer, report.duties.as_ref()?)));
+        let unheard = duties()
+            .map(|(peer, duties)| (peer, peers_from_bytes(&duties.unheard_peers).unwrap_or_default()))
+            .collect();
+        let without_webhook = duties().filter(|(_, duties)| !duties.has_webhook).map(|(peer, _)| peer).collect();
+        let backing_up_without_keys =
+            duties().filter(|(_, duties)| duties.backs_up_without_keys).map(|(peer, _)| peer).collect();
         let findings_of =
             |(peer, report): (PeerId, TroubleReport)| (peer, report.findings.into_iter().map(Finding::from).collect());
         let troubles = reports.map(|reports| reports.into_iter().map(findings_of).collect());
         Ok(Facts {
             default_copies,
+            unheard,
+            without_webhook,
+            backing_up_without_keys,
             own,
             copies,
             names: names.map(|reply| reply.names),

@@ -23,8 +23,9 @@ use pinfold_common::Result;
 use pinfold_common::config::File;
 use pinfold_common::rpc::channel::{Channels, call};
 use pinfold_common::security::tls::ServiceKind;
-use pinfold_proto::monitor::TroubleReport;
 use pinfold_proto::monitor::troubles_client::TroublesClient;
+use pinfold_proto::monitor::verdict::State;
+use pinfold_proto::monitor::{Duties, TroubleReport};
 use tokio::sync::watch;
 
 pub use facts::{Exposure, Facts, OwnFacts};
@@ -85,10 +86,21 @@ impl Doctor {
     }
 
     /// Gives this peer's troubles to its monitor, which sends them to all peers.
-    pub async fn report(&self, troubles: Vec<Finding>) -> Result<()> {
+    pub async fn report(&self, own: &OwnFacts, troubles: Vec<Finding>) -> Result<()> {
         let mut monitor = TroublesClient::new(self.own_channel(ServiceKind::Monitor)?);
         let findings = troubles.into_iter().map(Into::into).collect();
-        let report = TroubleReport { findings, default_copies: self.file.replication_text()? };
+        let silent = own
+            .monitor
+            .iter()
+            .flat_map(|monitor| &monitor.verdicts)
+            .filter(|verdict| !verdict.alive && verdict.state() != State::Healthy);
+        let duties = Duties {
+            has_webhook: !self.file.string("monitor.notify_url")?.is_empty(),
+            backs_up_without_keys: !self.file.string("backup.target")?.is_empty()
+                && !self.file.bool("backup.target_with_keys")?,
+            unheard_peers: silent.map(|verdict| verdict.peer_id.clone()).collect(),
+        };
+        let report = TroubleReport { findings, default_copies: self.file.replication_text()?, duties: Some(duties) };
         call("report the troubles of this peer", REPORT_DEADLINE, monitor.report(report)).await.map(drop)
     }
 

@@ -61,9 +61,9 @@ fn publicity(picture: &Picture) -> Markup {
 fn figures(picture: &Picture) -> Markup {
     let summary = picture.summary().filter(|summary| summary.pins_error.is_empty());
     let of = |pins: Option<u64>| match (pins, summary.is_some_and(|summary| summary.at_least)) {
-        (None, _) => PinCount::Unknown,
-        (Some(pins), true) if pins > 0 => PinCount::AtLeast(pins),
-        (Some(pins), _) => PinCount::Exactly(pins),
+        (None, _) | (Some(0), true) => PinCount::Unknown,
+        (Some(pins), true) => PinCount::AtLeast(pins),
+        (Some(pins), false) => PinCount::Exactly(pins),
     };
     let pins = summary.map_or(PinCount::Unknown, |summary| PinCount::Exactly(summary.pins));
     let space = html! { (size(picture.used_bytes())) " of disk used on " (count(picture.view.peerset.storing().count() as u64, "peer")) };

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::files;
+use pinfold_common::model::peerset::PeerInfo;
 use pinfold_doctor::{Doctor, Verdict};
 use pinfold_proto::monitor::Alert;
 use tokio::time::Instant;
@@ -69,7 +70,8 @@ impl Notifier {
             self.had_leader_at = Instant::now();
         }
         let is_leaderless = view.leader.is_none() && self.had_leader_at.elapsed() >= self.delay;
-        let is_speaker = is_leaderless || acting::acts(&self.cluster.own, &view, alerts, |_| true);
+        let can_post = |peer: &PeerInfo| !verdict.without_webhook.contains(&peer.peer_id);
+        let is_speaker = is_leaderless || acting::acts(&self.cluster.own, &view, alerts, can_post);
         self.ledger.update(verdict, is_speaker, self.started.elapsed(), self.delay);
         self.save().await;
         self.post().await;

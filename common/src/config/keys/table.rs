@@ -224,6 +224,9 @@ pub const KEYS: &[Key] = keys! {
     /// Number of monthly backups to keep in `backup.target`, in addition to `target_keep`. A monthly backup is the
     /// newest backup of its month.
     "backup.target_keep_monthly", Uint, "0", Hidden;
+    /// Include the private keys of names in the backups to `backup.target`. Whoever can read the target can then publish
+    /// under these names.
+    "backup.target_with_keys", Bool, "false", Hidden;
 
     /// Listen address. Other peers connect to it over mutual TLS.
     "services.consensus.listen_multiaddress", Multiaddr, "\"/ip4/0.0.0.0/tcp/9096\"", Shown;
@@ -577,8 +580,8 @@ pub const KEYS: &[Key] = keys! {
     /// Maximum delay before a failed pin is tried again.
     "pin_tracker.stateless.last_retry_delay", Duration, "\"6h0m0s\"", Hidden;
 
-    /// Webhook that is notified when a problem begins or ends. Set it on every peer, because normally the leader posts,
-    /// and the leader can change. Keep the URL secret.
+    /// Webhook that is notified when a problem begins or ends. One of the running peers that have it
+    /// posts, so set it on several. Keep the URL secret.
     "monitor.notify_url", Text, "\"\"", Hidden;
     /// The [service](../guides/monitoring.md#get-notified) behind the webhook: `slack`, `discord`, `teams`, `ntfy`,
     /// `telegram`, or `text` for `{"text": "…"}`. With `auto`, the URL decides.

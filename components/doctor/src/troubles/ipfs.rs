@@ -16,6 +16,10 @@ use crate::finding::{Finding, Severity, in_words, list};
 const MUCH_LARGER: u64 = 4;
 /// From this share of the storage limit on, kept uploads are in danger.
 const NEARLY_FULL_PERCENT: u64 = 75;
+/// Kind of the finding that an IPFS node will soon be full.
+pub const NEARLY_FULL: &str = "nearly-full";
+/// From this share of its space on, a peer is reported as nearly full.
+const WARNING_PERCENT: u64 = 85;
 /// Time for which an emptied block store is reported.
 const EMPTIED_NOTICE_SECONDS: u64 = 7 * 24 * 3600;
 
@@ -24,6 +28,7 @@ pub fn settings(name: &str, node: &NodeSettingsReply, members: u64, now: i64) ->
     [
         absent_disk(name, node),
         failed_disk(name, node),
+        nearly_full(name, node),
         emptied_store(name, node, now),
         remains(name, node),
         garbage_collection(name, node),
@@ -75,6 +80,22 @@ fn failed_disk(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
              broken, wait until `ctl health` shows no missing copies, unmount it, {replacing}."
         ),
     ).with_command("dmesg"))
+}
+
+/// The cache counts as free space.
+fn nearly_full(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
+    let on_disk =
+        if node.disk_free_bytes == 0 { u64::MAX } else { node.repo_size_bytes.saturating_add(node.disk_free_bytes) };
+    let capacity = node.storage_max_bytes.min(on_disk);
+    let used = node.repo_size_bytes.saturating_sub(node.garbage_bytes);
+    let finding = Finding::new(
+        Severity::Advice,
+        NEARLY_FULL,
+        format!("{name} uses more than {WARNING_PERCENT} % of its space."),
+        "When it is full, it gets no new pins, and cannot replace the copies of another peer.",
+        "Add space, or remove pins.",
+    );
+    (capacity > 0 && used > capacity / 100 * WARNING_PERCENT).then(|| finding.with_command("ctl usage"))
 }
 
 fn emptied_store(name: &str, node: &NodeSettingsReply, now: i64) -> Option<Finding> {

@@ -9,6 +9,7 @@ mod machine;
 mod network;
 mod services;
 
+pub use self::ipfs::NEARLY_FULL;
 use crate::facts::{Exposure, Facts, OwnFacts};
 use crate::finding::{self, Finding, Severity};
 

@@ -40,6 +40,7 @@ fn failures<'a>(verdict: &'a Verdict, name: &str) -> Vec<(&'a str, String)> {
     silent.chain(verdict.ipfs_down.then(|| (IPFS, format!("the IPFS node of {name} is down")))).collect()
 }
 
+/// `advice` replaces the actions for a silent and for a full peer.
 fn explain(own: &OwnFacts, peer: PeerId, subject: &str, alert: &str) -> Finding {
     let name = own.name_of(&peer);
     let examine = format!("Run `ctl doctor` on {name}.");
@@ -53,10 +54,7 @@ fn explain(own: &OwnFacts, peer: PeerId, subject: &str, alert: &str) -> Finding 
             KIND,
             format!("{name} does not respond."),
             "Either the peer or the network between the peers has failed. Its copies and its vote are not available.",
-            format!(
-                "Start {name}, or run `ctl doctor` there. If it is gone for good, run `ctl peers invite --replace {peer}` \
-                 for a new machine, or else `ctl peers rm {peer}`."
-            ),
+            examine,
         )
         .with_command("ctl doctor"),
         IPFS => finding(
@@ -65,12 +63,7 @@ fn explain(own: &OwnFacts, peer: PeerId, subject: &str, alert: &str) -> Finding 
             &format!("Start the IPFS node of {name}."),
             "ctl doctor",
         ),
-        FULL => finding(
-            Severity::Risk,
-            "The peer keeps its pins, but gets no new ones.",
-            "Free some space there, for example with `ctl ipfs gc`, or add a peer.",
-            "ctl ipfs gc",
-        ),
+        FULL => finding(Severity::Risk, "The peer keeps its pins, but gets no new ones.", &examine, "ctl doctor"),
         FLAPPING => finding(
             Severity::Risk,
             "An unstable peer delays pins.",

@@ -140,6 +140,22 @@ fn backups(backups: &ContentBackups, now: Timestamp) -> Vec<Finding> {
     backups.failures.iter().map(finding).collect()
 }
 
+/// `peer` has the schedule of the backups.
+pub fn keys_without_backup(peer: &str, names: &[Name]) -> Option<Finding> {
+    let with_key = names.iter().filter(|name| name.has_key).count();
+    let command = "ctl config set backup.target_with_keys true";
+    let finding = Finding::new(
+        Severity::Advice,
+        "backup-keys",
+        format!("The scheduled backups of {peer} lack the keys of {}.", count(with_key, "name")),
+        "If all peers are lost, a restore brings back the content, but each name gets another IPNS address.",
+        format!(
+            "If only you can read the target, run `{command}` on {peer}, and restart it. Whoever has a key can publish."
+        ),
+    );
+    (with_key > 0).then(|| finding.with_command(command))
+}
+
 /// A restored or imported share publishes nothing until it has compared its pins with the last list.
 pub fn waiting_share(name: &Name) -> Option<Finding> {
     let sharing = name.sharing.as_ref().filter(|sharing| sharing.is_taking_over && !sharing.problem.is_empty())?;

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use pinfold_common::PeerId;
 use pinfold_common::model::peerset::PeerSet;
 use pinfold_common::model::phrases::count;
+use pinfold_common::time::Timestamp;
 
-use crate::facts::Facts;
+use crate::facts::{Facts, OwnFacts};
 use crate::finding::{Finding, Severity, list};
 
 pub fn missing_peers(facts: &Facts) -> Option<Finding> {
@@ -41,6 +43,19 @@ pub fn default_copies(facts: &Facts) -> Option<Finding> {
         "Run `ctl config set replication <N>` on the peers that differ, and restart them.",
     );
     Some(finding.with_command("ctl config get --effective replication"))
+}
+
+pub fn maintenance(own: &OwnFacts, peer: PeerId, until_seconds: i64) -> Finding {
+    let command = format!("ctl peers maintenance {} --end", own.argument_for(&peer));
+    Finding::new(
+        Severity::Advice,
+        "maintenance",
+        format!("{} is in maintenance until {}.", own.name_of(&peer), Timestamp::from_seconds(until_seconds)),
+        "Until then, its copies are not replaced, whatever happens to it.",
+        format!("If the work is done earlier, run `{command}`."),
+    )
+    .with_command(command)
+    .about(peer)
 }
 
 pub fn held_unpins(name: &str, held: u64) -> Option<Finding> {

@@ -3,9 +3,11 @@
 //! "Well" is a claim about the promises: the copies exist and are spread, the voters can lose a machine, clients can
 //! connect, and the backups are recent. What could not be asked is a finding too. Work that advances is only advice.
 
+mod advice;
 mod alerts;
 pub mod clocks;
 mod content;
+mod links;
 mod members;
 mod repairs;
 #[cfg(test)]
@@ -22,7 +24,7 @@ use pinfold_proto::api;
 
 use crate::facts::Facts;
 use crate::finding::{self, Finding, Severity, UNKNOWN, is_well, unknown};
-use crate::troubles::troubles;
+use crate::troubles::{NEARLY_FULL, troubles};
 
 /// Where a finding comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +57,8 @@ pub struct Verdict {
     pub silent: BTreeSet<Source>,
     /// The peers whose downtime an operator has announced.
     pub in_maintenance: BTreeSet<PeerId>,
+    /// The peers that are known to be unable to post findings.
+    pub without_webhook: BTreeSet<PeerId>,
 }
 
 impl Verdict {
@@ -95,7 +99,7 @@ impl From<Verdict> for api::Verdict {
 
 /// The one answer to whether the cluster is well.
 pub fn judge(facts: &Facts) -> Verdict {
-    let mut verdict = Verdict::default();
+    let mut verdict = Verdict { without_webhook: facts.without_webhook.clone(), ..Verdict::default() };
     let own = &facts.own;
     if own.removed.is_none() && !own.is_stopped() {
         judge_pins(facts, &mut verdict);
@@ -110,6 +114,7 @@ pub fn judge(facts: &Facts) -> Verdict {
     let explained: Vec<bool> = verdict.findings.iter().map(|(_, one)| is_explained(one, &verdict, own.peer)).collect();
     let mut explained = explained.into_iter();
     verdict.findings.retain(|_| explained.next() != Some(true));
+    advice::complete(facts, &mut verdict);
     finding::sort(&mut verdict.findings, |(_, finding)| finding);
     verdict
 }
@@ -137,7 +142,11 @@ fn judge_pins(facts: &Facts, verdict: &mut Verdict) {
     };
     let maintained =
         repairs.iter().flat_map(|repairs| &repairs.peers).filter(|peer| peer.maintenance_until_seconds > 0);
-    verdict.in_maintenance.extend(maintained.filter_map(|peer| peer_from_bytes(&peer.peer_id).ok()));
+    for peer in maintained {
+        let Ok(id) = peer_from_bytes(&peer.peer_id) else { continue };
+        verdict.in_maintenance.insert(id);
+        verdict.add(Source::Pins, [members::maintenance(&facts.own, id, peer.maintenance_until_seconds)]);
+    }
 
     match &facts.copies {
         Ok(copies) => {
@@ -156,7 +165,13 @@ fn judge_pins(facts: &Facts, verdict: &mut Verdict) {
         }
     }
     match &facts.names {
-        Ok(names) => verdict.add(Source::Pins, names.iter().filter_map(content::waiting_share)),
+        Ok(names) => {
+            verdict.add(Source::Pins, names.iter().filter_map(content::waiting_share));
+            for peer in &facts.backing_up_without_keys {
+                let finding = content::keys_without_backup(&facts.own.name_of(peer), names);
+                verdict.add(Source::Pins, finding.map(|finding| finding.about(*peer)));
+            }
+        }
         // The same service has not answered about the pins either.
         Err(_) if facts.copies.is_err() => {}
         Err(error) => {
@@ -173,6 +188,7 @@ fn judge_members(facts: &Facts, verdict: &mut Verdict) {
     match (&own.monitor, &facts.alerts, &facts.troubles) {
         (Ok(monitor), Ok(alerts), Ok(_)) => {
             verdict.add(Source::Monitor, alerts::findings(own, alerts));
+            verdict.add(Source::Monitor, links::findings(facts));
             verdict.add(Source::Monitor, clocks::findings(&clocks::monitored(own)));
             let tagged = zones::tagged_peers(&own.peerset, monitor);
             verdict.add(Source::Monitor, zones::missing(&tagged, &facts.zone_tag, &facts.required_tags));
@@ -229,6 +245,9 @@ fn is_explained(finding: &Finding, verdict: &Verdict, own: PeerId) -> bool {
     let has = |kinds: &[&str]| about(peer).any(|other| kinds.contains(&other.kind.as_str()));
     match finding.kind.as_str() {
         UNKNOWN => about(peer).any(|other| other.severity == Severity::Failure),
+        NEARLY_FULL => {
+            about(peer).any(|other| other.kind == alerts::KIND && other.subject == pinfold_common::model::alert::FULL)
+        }
         "not-ready" => has(&["lost-entries", "behind"]),
         "no-leader" => peer != own && about(own).any(|other| other.kind == "no-leader"),
         alerts::KIND if finding.subject == pinfold_common::model::alert::IPFS => {

@@ -85,6 +85,9 @@ fn well() -> Facts {
         repairs: Some(Ok(RepinStatusReply { phase: Phase::Idle.into(), ..RepinStatusReply::default() })),
         held_unpins: ids.iter().map(|id| (*id, Ok(0))).collect(),
         default_copies: ids.iter().map(|id| (*id, "2".to_owned())).collect(),
+        unheard: ids.iter().map(|id| (*id, Vec::new())).collect(),
+        without_webhook: BTreeSet::new(),
+        backing_up_without_keys: BTreeSet::new(),
         min_copies: 2,
         zone_tag: "group".to_owned(),
         required_tags: Vec::new(),
@@ -132,6 +135,11 @@ impl Facts {
             ..Alert::default()
         };
         self.alerts.as_mut().unwrap().push(alert);
+    }
+
+    fn silence(&mut self, peer: usize) {
+        self.monitored(peer).set_state(State::Suspect);
+        self.monitored(peer).alive = false;
     }
 
     fn set_zones(&mut self, zones: [&str; 3]) {
@@ -306,7 +314,10 @@ fn a_failed_peer_is_one_finding_even_before_its_alert() {
         let peer_id = facts.oslo().to_bytes();
         facts.repairs().peers.push(PeerRepin { peer_id, maintenance_until_seconds: NOW + 60, ..PeerRepin::default() });
     });
-    assert_eq!((verdict.findings.len(), verdict.in_maintenance.len(), verdict.is_well()), (1, 1, false));
+    assert_eq!((verdict.in_maintenance.len(), verdict.is_well()), (1, false));
+    let [failure, maintenance] = &verdict.into_findings()[..] else { panic!() };
+    assert_eq!(failure.action, "Start oslo before its maintenance ends.");
+    assert_eq!(maintenance.command, "ctl peers maintenance oslo --end");
 }
 
 #[test]
@@ -449,4 +460,66 @@ fn a_restored_share_that_publishes_nothing_is_a_risk() {
     assert_eq!(expect(&[("share", Risk)], |facts| facts.names = share(true)).subject, "letters");
     assert!(judged(|facts| facts.names = share(false)).findings.is_empty());
     expect(&[("unknown", Risk)], |facts| facts.names = Err(silence()));
+}
+
+#[test]
+fn the_advice_about_a_silent_peer_names_only_commands_that_can_work() {
+    let advice = |change: &dyn Fn(&mut Facts)| {
+        let verdict = judged(|facts| {
+            facts.silence(1);
+            change(facts);
+        });
+        verdict.into_findings().into_iter().find(|finding| finding.what == "oslo does not respond.").unwrap().action
+    };
+    assert!(
+        advice(&|_| {}).ends_with("`ctl peers invite --replace oslo` for a new machine, or else `ctl peers rm oslo`.")
+    );
+    assert!(advice(&|facts| facts.own.peerset.peers[2].name = "oslo".to_owned()).contains("--replace 1"));
+    let without_majority = advice(&|facts| facts.silence(2));
+    assert!(without_majority.contains("state recover") && !without_majority.contains("ctl peers"));
+    assert!(!advice(&|facts| facts.min_copies = 3).contains("peers rm"));
+    let with_only_copies = advice(&|facts| (facts.counted().lost, facts.counted().lost_cids) = (1, cids()));
+    assert!(with_only_copies.contains("data disk") && !with_only_copies.contains("peers rm"));
+    assert!(advice(&|facts| facts.monitored(1).suspect_for_ms = 60_000).ends_with("which quito still hears."));
+}
+
+#[test]
+fn a_cut_link_is_a_finding_once_both_ends_report_it() {
+    let cut = |facts: &mut Facts, from: usize, to: usize| {
+        let [from, to] = [from, to].map(|at| facts.own.peerset.peers[at].peer_id);
+        facts.unheard.insert(from, vec![to]);
+    };
+    assert!(judged(|facts| cut(facts, 1, 2)).findings.is_empty());
+    expect(&[("cut-link", Risk)], |facts| {
+        cut(facts, 1, 2);
+        cut(facts, 2, 1);
+    });
+}
+
+#[test]
+fn a_nearly_full_peer_is_advice_that_depends_on_the_room_of_the_others() {
+    let fill = |facts: &mut Facts, garbage_bytes, used_by_others| {
+        let node =
+            NodeSettingsReply { storage_max_bytes: 1000, repo_size_bytes: 900, garbage_bytes, ..Default::default() };
+        *facts.node_settings() = node;
+        for (site, used_bytes) in
+            facts.own.monitor.as_mut().unwrap().sites.iter_mut().zip([900, used_by_others, used_by_others])
+        {
+            site.disk = Some(Disk { capacity_bytes: 1000, used_bytes, full: false });
+            site.takes_pins = true;
+        }
+    };
+    assert!(judged(|facts| fill(facts, 100, 0)).findings.is_empty());
+    assert_eq!(expect(&[("nearly-full", Advice)], |facts| fill(facts, 0, 500)).command, "ctl rebalance --apply");
+    assert_eq!(expect(&[("nearly-full", Advice)], |facts| fill(facts, 0, 840)).command, "ctl usage");
+}
+
+#[test]
+fn scheduled_backups_without_the_keys_of_names_are_advice() {
+    let schedule = |facts: &mut Facts| facts.backing_up_without_keys.insert(facts.oslo());
+    assert!(judged(|facts| assert!(schedule(facts))).findings.is_empty());
+    expect(&[("backup-keys", Advice)], |facts| {
+        schedule(facts);
+        facts.names = Ok(vec![Name { has_key: true, ..Name::default() }]);
+    });
 }

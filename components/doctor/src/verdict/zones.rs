@@ -94,7 +94,7 @@ pub fn majority(peers: &[TaggedPeer], zone_tag: &str) -> Option<Finding> {
         "zone-majority",
         format!("The zone {zone} has {held} of the {voters} voters."),
         "While that zone is down, the copies in other zones can be read, but nothing can be changed.",
-        "If that matters, spread the voters over three zones. A witness is enough for the third: `ctl join --witness`.",
+        "If that matters, spread the voters over three zones. A witness is enough for the third: `ctl join --witness --zone <name>`.",
     ))
 }
 

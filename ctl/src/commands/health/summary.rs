@@ -26,14 +26,14 @@ pub async fn run(client: &Client, encoding: Encoding, check: bool) -> Outcome {
     let findings: Vec<Finding> = judged.findings.into_iter().map(Finding::from).collect();
     match encoding {
         Encoding::Text => {
-            output::print(&format!("{}\n{}", verdict::text(&findings, survival.as_ref()), text(&summary)?))?;
+            output::print(&format!("{}\n{}", verdict::text(&findings, survival.as_ref()), text(&summary, &findings)?))?;
         }
         Encoding::Json => output::print_json(&json(&summary, &findings, survival.as_ref())?)?,
     }
     if check && !is_well(&findings) { Err(Failure::Exit(1)) } else { Ok(()) }
 }
 
-fn text(summary: &SummaryReply) -> Outcome<String> {
+fn text(summary: &SummaryReply, findings: &[Finding]) -> Outcome<String> {
     let mut text = String::new();
     let least = if summary.at_least { "at least " } else { "" };
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
@@ -74,7 +74,10 @@ fn text(summary: &SummaryReply) -> Outcome<String> {
         line("Peers:", &format_args!("unknown: {}", summary.monitor_error));
         return Ok(text);
     }
-    let healthy = summary.peers.iter().filter(|peer| problems(peer).is_empty()).count();
+    let troubled = findings.iter().filter(|finding| finding.severity.needs_action()).filter_map(|finding| finding.peer);
+    let troubled: Vec<Vec<u8>> = troubled.map(|peer| peer.to_bytes()).collect();
+    let healthy =
+        summary.peers.iter().filter(|peer| problems(peer).is_empty() && !troubled.contains(&peer.peer_id)).count();
     line("Peers:", &format_args!("{}, {healthy} of them healthy", summary.peers.len()));
     let public: Vec<String> =
         summary.peers.iter().filter(|peer| peer.public).map(display_name).collect::<Outcome<_>>()?;
@@ -207,14 +210,14 @@ mod tests {
                         > p1: suspect, its IPFS node is down, api-gateway does not respond\n  \
                         > p0: 1 unpin waits for approval: see `ctl approve`\n  \
                         ! no pings of p1 are heard\n";
-        assert_eq!(text(&summary).unwrap(), expected);
+        assert_eq!(text(&summary, &[]).unwrap(), expected);
         let unavailable = SummaryReply {
             pins_error: "no answer".to_owned(),
             monitor_error: "no answer".to_owned(),
             ..SummaryReply::default()
         };
         assert_eq!(
-            text(&unavailable).unwrap(),
+            text(&unavailable, &[]).unwrap(),
             "Pins:             unknown: no answer\nPeers:            unknown: no answer\n"
         );
     }
