@@ -72,7 +72,15 @@ pub fn consequence(outages: &[&Outage], survival: &SurvivalReply) -> String {
     let repairing = outages.iter().filter(|outage| !outage.changes_stop);
     let hardest = repairing.max_by_key(|outage| (outage.unrepairable_pins, outage.lacking_bytes));
     let repair = hardest.and_then(|outage| lack(outage)).map(|lack| format!("; {lack}")).unwrap_or_default();
-    format!("{content}{changes}{repair}")
+    let refusing: Vec<&&Outage> =
+        outages.iter().filter(|outage| outage.new_pins_refused && !outage.changes_stop).collect();
+    let refusal = match refusing.as_slice() {
+        [] => String::new(),
+        [only] if outages.len() > 1 => format!("; new pins are refused without {}", only.name),
+        _ if refusing.len() < outages.len() => "; new pins may be refused".to_owned(),
+        _ => "; new pins are refused".to_owned(),
+    };
+    format!("{content}{changes}{refusal}{repair}")
 }
 
 /// The answer to `ctl health --without`, in full sentences.
@@ -89,6 +97,9 @@ pub fn prediction(outage: &Outage, survival: &SurvivalReply) -> String {
     let conjunction = if (outage.unreadable_pins > 0) == outage.changes_stop { "and" } else { "but" };
     let changes = if outage.changes_stop { "stop" } else { "go on" };
     let mut text = format!("{content}, {conjunction} changes would {changes}.");
+    if outage.new_pins_refused && !outage.changes_stop {
+        text += " New pins and uploads with the default number of copies would be refused, because too few peers with room remain.";
+    }
     if outage.other_unreadable_pins > 0 {
         text += &format!(" Already unreadable: {}.", count(outage.other_unreadable_pins, "pin"));
     }
@@ -147,6 +158,7 @@ pub fn to_json(survival: &SurvivalReply) -> Value {
             "peers": outage.peers.iter().map(id).collect::<Vec<_>>(),
             "safe": is_safe(outage),
             "changes_stop": outage.changes_stop,
+            "new_pins_refused": outage.new_pins_refused,
             "unreadable_pins": outage.unreadable_pins,
             "unreadable_bytes": outage.unreadable_bytes,
             "unreadable_cids": named_cids(outage),

@@ -25,6 +25,6 @@ impl Protection for Services {
 #[tonic::async_trait]
 impl Standing for Services {
     async fn readiness(&self, _: Request<ReadinessCall>) -> Result<Response<ReadinessReply>, Status> {
-        Ok(Response::new(survival::standing(&self.cluster, self.is_ready())))
+        Ok(Response::new(survival::standing(&self.cluster, self.is_ready()).await))
     }
 }

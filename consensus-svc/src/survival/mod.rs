@@ -19,8 +19,9 @@ use pinfold_common::rpc::channel::call;
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::IncompleteReply;
 use pinfold_proto::connector::incomplete_copy::State as CopyState;
+use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::standing_client::StandingClient;
-use pinfold_proto::consensus::{ReadinessCall, ReadinessReply};
+use pinfold_proto::consensus::{IdentifyCall, ReadinessCall, ReadinessReply};
 use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::monitor::VerdictsCall;
 use pinfold_proto::types::outage::Scope;
@@ -37,6 +38,8 @@ use crate::repin::plan::sites::Sites;
 
 /// Timeout for the answer of one service.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
+/// The same for a member that asks others first.
+const STANDING_DEADLINE: Duration = Duration::from_secs(3);
 /// Maximum time to wait until the pins have been counted after a start.
 const CENSUS_DEADLINE: Duration = Duration::from_secs(20);
 /// Maximum time to search for pins to name, if the census has no examples.
@@ -82,6 +85,10 @@ pub async fn assess(cluster: &Cluster, is_ready: bool, request: SurvivalCall) ->
     {
         name_some_pins(cluster, &situation, &stopped, outage).await?;
     }
+    let min_copies = usize::try_from(cluster.config.factors.min).unwrap_or(0);
+    for outage in &mut outages {
+        outage.new_pins_refused = situation.refuses_new_pins(outage, min_copies);
+    }
     let members = situation.members();
     Ok(SurvivalReply {
         at_most: members.iter().any(|member| member.placed.serves && !member.has_confirmed),
@@ -116,7 +123,8 @@ async fn ask_members(
         if row.state() == State::Away && !is_own {
             return (ReadinessReply::default(), None);
         }
-        let follows = async { if is_own { standing(cluster, is_ready) } else { ask_standing(cluster, row).await } };
+        let follows =
+            async { if is_own { standing(cluster, is_ready).await } else { ask_standing(cluster, row).await } };
         let copies = async {
             if row.witness { None } else { holdings::incomplete(cluster, peers, row.peer_id(), index).await.ok() }
         };
@@ -152,6 +160,7 @@ async fn ask_members(
             placed,
             has_confirmed: copies.as_ref().is_some_and(|copies| !copies.more),
             room_bytes: peers.can_take(row.peer_id()).then(|| sites.room_bytes(row.peer_id())),
+            unreachable: PeerBytes::from_list(standing.unreachable),
         });
         lists.extend(copies.map(|copies| (row.peer_id().clone(), copies)));
     }
@@ -162,9 +171,20 @@ async fn ask_members(
 }
 
 /// What this peer answers when another one assesses the cluster.
-pub fn standing(cluster: &Cluster, is_ready: bool) -> ReadinessReply {
+pub async fn standing(cluster: &Cluster, is_ready: bool) -> ReadinessReply {
+    let facts = cluster.state.facts();
+    let is_voter = facts.peers.node(cluster.node_id).is_some_and(|own| own.voter);
+    let is_tried = |row: &&Peer| is_voter && row.voter && row.node_id != cluster.node_id && row.state() != State::Away;
+    let try_link = async |row: &Peer| {
+        let channel = peer_from_bytes(&row.peer_id).and_then(|peer| cluster.consensus_channel(&peer)).ok()?;
+        let asked =
+            call("reach a voter", ANSWER_DEADLINE, MembershipClient::new(channel).identify(IdentifyCall {})).await;
+        asked.is_err().then(|| row.peer_id.clone())
+    };
+    let unreachable =
+        join_all(facts.peers.members().filter(is_tried).map(try_link)).await.into_iter().flatten().collect();
     let stragglers = cluster.stragglers().into_iter().map(|straggler| straggler.peer_id).collect();
-    ReadinessReply { ready: is_ready, stragglers }
+    ReadinessReply { ready: is_ready, stragglers, unreachable }
 }
 
 async fn ask_standing(cluster: &Cluster, row: &Peer) -> ReadinessReply {
@@ -172,7 +192,7 @@ async fn ask_standing(cluster: &Cluster, row: &Peer) -> ReadinessReply {
         return ReadinessReply::default();
     };
     let mut client = StandingClient::new(channel);
-    let asked = call("ask a member whether it is ready", ANSWER_DEADLINE, client.readiness(ReadinessCall {})).await;
+    let asked = call("ask a member whether it is ready", STANDING_DEADLINE, client.readiness(ReadinessCall {})).await;
     asked.unwrap_or_default()
 }
 

@@ -24,6 +24,8 @@ pub struct Member {
     pub has_confirmed: bool,
     /// The space that it has for new copies. `None` if it takes none.
     pub room_bytes: Option<u64>,
+    /// The voters that it has failed to reach.
+    pub unreachable: Vec<PeerBytes>,
 }
 
 impl Member {
@@ -154,6 +156,12 @@ impl Situation {
         outage
     }
 
+    /// Whether too few peers with room would remain for a new pin with this minimum of copies.
+    pub fn refuses_new_pins(&self, outage: &Outage, min_copies: usize) -> bool {
+        let remaining = self.members.iter().filter(|member| !outage.peers.contains(&member.placed.peer_id));
+        remaining.filter(|member| member.placed.serves && member.room_bytes > Some(0)).count() < min_copies.max(1)
+    }
+
     /// Whether a pin without incomplete copies has no confirmed copy apart from those on the stopped peers.
     pub fn depends_on(&self, pin: &Pin, stopped: &[usize]) -> bool {
         self.copies_of(pin).complete.iter().all(|at| stopped.contains(at))
@@ -175,8 +183,13 @@ impl Situation {
 
     fn has_majority(&self, is_stopped: &[bool]) -> bool {
         let voters = || self.members.iter().zip(is_stopped).filter(|(member, _)| member.placed.voter);
-        let working = voters().filter(|(member, is_stopped)| member.placed.follows && !**is_stopped);
-        2 * working.count() > voters().count()
+        let working =
+            || voters().filter(|(member, is_stopped)| member.placed.follows && !**is_stopped).map(|(member, _)| member);
+        let misses = |one: &Member, other: &Member| one.unreachable.contains(other.placed.peer_id());
+        working().any(|candidate| {
+            let reached = working().filter(|voter| !misses(candidate, voter) && !misses(voter, candidate));
+            2 * reached.count() > voters().count()
+        })
     }
 
     fn serving(&self, peer: &PeerBytes) -> Option<usize> {

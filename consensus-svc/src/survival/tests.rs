@@ -18,7 +18,7 @@ fn members(peers: &[&str]) -> Vec<Member> {
             follows: true,
             serves: true,
         };
-        Member { placed, has_confirmed: true, room_bytes: Some(1000) }
+        Member { placed, has_confirmed: true, room_bytes: Some(1000), unreachable: Vec::new() }
     };
     peers.iter().map(member).collect()
 }
@@ -149,4 +149,20 @@ fn stopping_a_peer_that_is_only_slow_costs_its_only_copies() {
     assert_eq!(cost(members.clone()), (0, 1));
     members[2].assume_serving();
     assert_eq!(cost(members), (1, 0));
+}
+
+#[test]
+fn two_voters_that_cannot_reach_each_other_are_no_majority() {
+    let mut members = two_rooms();
+    members[1].unreachable.push(b"c".as_slice().into());
+    let situation = situation(members, &[], &[]);
+    assert_eq!(["a", "b", "c"].map(|peer| stop(&situation, peer).changes_stop), [true, false, false]);
+}
+
+#[test]
+fn new_pins_need_enough_remaining_peers_with_room() {
+    let mut members = two_rooms();
+    members[2].room_bytes = Some(0);
+    let situation = situation(members, &[], &[]);
+    assert_eq!(["a", "c"].map(|peer| situation.refuses_new_pins(&stop(&situation, peer), 2)), [true, false]);
 }

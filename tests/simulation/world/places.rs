@@ -148,6 +148,7 @@ impl World {
             },
             has_confirmed: true,
             room_bytes: Some(u64::MAX),
+            unreachable: Vec::new(),
         };
         let reports = |pin: &types::Pin| -> Vec<(PeerBytes, CopyState)> {
             let answering = members.iter().filter(|peer| self.serves(**peer)).map(|peer| &self.peers[*peer]);
