@@ -34,7 +34,8 @@ pub fn configured(file: &File) -> Result<Option<String>> {
     Ok(file.map(TAGS_KEY)?.remove(&tag(file)?).filter(|value| is_zone(value)))
 }
 
-fn is_zone(value: &str) -> bool {
+/// Whether the value of the tag names a zone.
+pub fn is_zone(value: &str) -> bool {
     !value.is_empty() && value != NO_ZONE
 }
 

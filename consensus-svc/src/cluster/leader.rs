@@ -168,8 +168,9 @@ impl RaftRole {
             // A learner has its final role if its vote is not wanted. The role stays final even if a voter is removed
             // later.
             let is_wanted = || {
-                let peers = &cluster.state.facts().peers;
-                Votes { peers, voters: &status.voters, max_voters: cluster.config.max_voters }.wants(cluster.node_id)
+                let Facts { peers, settings, .. } = &*cluster.state.facts();
+                Votes { peers, voters: &status.voters, max_voters: cluster.config.max_voters, settings }
+                    .wants(cluster.node_id)
             };
             status.learners.contains(&cluster.node_id) && (had_final_role || !is_wanted())
         };

@@ -1,6 +1,7 @@
 //! Adapts Raft's configuration to the peerset. The leader compares the two and makes one change at a time. If it fails,
 //! the next leader can continue from any point.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -121,7 +122,8 @@ enum ConfigChange {
 }
 
 /// The other inputs of [`next_change`].
-struct Context {
+struct Context<'a> {
+    settings: &'a BTreeMap<String, String>,
     own: u64,
     max_voters: usize,
     /// Followers that have answered since this time count as running.
@@ -131,7 +133,7 @@ struct Context {
 
 /// Returns the next change that brings Raft's configuration closer to the peerset. `None` if they match.
 fn next_change(context: &Context, peers: &PeerTable, status: &RaftStatus) -> Option<ConfigChange> {
-    let Context { own, max_voters, since, round } = *context;
+    let Context { settings, own, max_voters, since, round } = *context;
     if status.is_joint {
         return Some(ConfigChange::FinishJoint);
     }
@@ -160,7 +162,7 @@ fn next_change(context: &Context, peers: &PeerTable, status: &RaftStatus) -> Opt
             ConfigChange::AddLearner(node)
         });
     }
-    let votes = Votes { peers, voters: &status.voters, max_voters };
+    let votes = Votes { peers, voters: &status.voters, max_voters, settings };
     let last_contact = |node: u64| status.followers.get(&node).and_then(|follower| follower.last_contact);
     let is_there = |node: u64| node == own || last_contact(node).is_some_and(|at| at >= since);
     let is_fit = |node: u64| is_close(status, round, node) && is_there(node);
@@ -179,7 +181,8 @@ async fn supervise_once(membership: &Membership, round: Round) -> bool {
     let facts = cluster.state.facts();
     let recent = SILENT_HEARTBEATS * cluster.raft.config().heartbeat_interval;
     let since = Instant::now().checked_sub(recent).unwrap_or_else(Instant::now);
-    let context = Context { own: cluster.node_id, max_voters: voter_limit(membership), since, round };
+    let context =
+        Context { settings: &facts.settings, own: cluster.node_id, max_voters: voter_limit(membership), since, round };
     let Some(change) = next_change(&context, &facts.peers, &status) else { return false };
     tracing::info!(?change, "changing Raft's configuration");
     let changed = match &change {
@@ -257,7 +260,7 @@ pub(super) mod tests {
         let healthy = State::Healthy;
         let rows = table(&[(1, healthy), (2, healthy), (3, State::Removed)]);
         let round = Round { started: Instant::now(), last_log_index: 4400 };
-        let context = Context { own: 1, max_voters: 7, since: Instant::now(), round };
+        let context = Context { settings: &BTreeMap::new(), own: 1, max_voters: 7, since: Instant::now(), round };
         let change = |rows: &PeerTable, status: &RaftStatus| next_change(&context, rows, status);
         assert_eq!(change(&rows, &RaftStatus { is_joint: true, ..status(&[1], &[]) }), Some(ConfigChange::FinishJoint));
         assert_eq!(change(&rows, &status(&[1, 2, 3], &[])), Some(ConfigChange::RemoveNodes(vec![3])));

@@ -37,6 +37,8 @@ pub const LINK_RESULTS: u32 = 7;
 pub const ROOT_HOLDERS: u32 = 7;
 /// Minor version of `Accounts.removed_users`.
 pub const REMOVED_USERS: u32 = 7;
+/// Minor version from which on peers know that votes spread over zones.
+pub const VOTES_BY_ZONE: u32 = 7;
 /// Minor version of `ChangeUploads`.
 pub const UNPINNED_UPLOADS: u32 = pinfold_common::model::reservation::RECORDS_VERSION;
 

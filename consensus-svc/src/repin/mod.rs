@@ -290,8 +290,12 @@ async fn detect_once(repin: &Repin, term: u64, detector: &mut AwayDetector) {
         rules: Rules { grace: config.grace, ipfs_down_after: config.ipfs_down_after },
     });
     let commands = assessment.commands.clone();
+    let zone_tag = pinfold_common::model::zone::tag_or_default(&config.failure_domain);
+    let zones = plan::zones::changes(&facts.peers, &facts.settings, &assessment.tags, zone_tag);
     repin.assessment.send_replace(Arc::new(assessment));
     join_all(commands.into_iter().map(|kind| commit_verdict(repin, term, kind))).await;
+    // The next check repeats what has failed.
+    join_all(zones.into_iter().map(|zone| repin.propose(term, Kind::Setting(zone)))).await;
 }
 
 /// Commits a command of the failure detector. If that fails, the next check creates the command again.

@@ -28,6 +28,7 @@ pub mod spread;
 #[cfg(test)]
 mod tests;
 pub mod versions;
+pub mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
