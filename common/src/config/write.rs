@@ -1,6 +1,5 @@
 //! Creates `service.json` for `ctl init`, and changes single keys in it. For the cluster secret, see `secret`.
 
-use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::Path;
 
 use serde_json::{Map, Value};
@@ -43,20 +42,7 @@ fn write(folder: &Path, mut tree: Value, overrides: Overrides) -> Result<()> {
         insert(&mut tree, path, typed(key, value)?);
     }
     let text = serde_json::to_string_pretty(&tree).map_err(|error| Error::internal(error.to_string()))?;
-    replace(folder, format!("{text}\n").as_bytes())
-}
-
-/// Replaces the whole file. It keeps its owner, so that the peer can still read it after root has changed it.
-fn replace(folder: &Path, content: &[u8]) -> Result<()> {
     let path = folder.join(FILE_NAME);
-    // The file may be a link into another folder.
-    let path = path.canonicalize().unwrap_or(path);
-    let failed = |error: std::io::Error| Error::internal(format!("write {}: {error}", path.display()));
-    let before = std::fs::metadata(&path).ok();
-    files::write_atomically(&path, content, files::PRIVATE).map_err(failed)?;
-    let owner = std::fs::metadata(&path).map_err(failed)?.uid();
-    match before {
-        Some(before) if before.uid() != owner => chown(&path, Some(before.uid()), Some(before.gid())).map_err(failed),
-        Some(_) | None => Ok(()),
-    }
+    files::replace_keeping_access(&path, format!("{text}\n").as_bytes())
+        .map_err(|error| Error::internal(format!("write {}: {error}", path.display())))
 }

@@ -14,7 +14,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::files::{PRIVATE, write_atomically};
+use crate::files::replace_keeping_access;
 use crate::{Error, Result};
 
 pub const SECRETS_FILE: &str = "secrets.json";
@@ -269,8 +269,6 @@ impl SecretFiles {
             return Err(Error::invalid(format!("write {}: it has no key cluster.secret", path.display())));
         };
         *value = Value::String(secret.to_hex());
-        // Follow a symbolic link, so that it is not replaced by a file.
-        let path = std::fs::canonicalize(&path).unwrap_or(path);
         write(&path, &tree)
     }
 }
@@ -284,7 +282,7 @@ fn write(path: &Path, content: &impl Serialize) -> Result<()> {
     let failed = |error: io::Error| Error::internal(format!("write {}: {error}", path.display()));
     let mut bytes = serde_json::to_vec_pretty(content).map_err(|error| failed(error.into()))?;
     bytes.push(b'\n');
-    write_atomically(path, &bytes, PRIVATE).map_err(failed)
+    replace_keeping_access(path, &bytes).map_err(failed)
 }
 
 #[cfg(test)]

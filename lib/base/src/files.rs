@@ -3,6 +3,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -25,6 +26,22 @@ const SET_GROUP: u32 = 0o2000;
 /// Replaces a file atomically: readers see either the old content or the new one, even after a power failure.
 pub fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_with(path, bytes, mode, |temporary| std::fs::rename(temporary, path))
+}
+
+/// Like [`write_atomically`], but an existing file keeps its owner, group and mode, as far as this process may set them.
+/// A new file is private, and so is one that cannot keep its group.
+pub fn replace_keeping_access(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // The file may be a link into another folder.
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    write_with(&path, bytes, PRIVATE, |temporary| {
+        if let Ok(before) = path.metadata() {
+            let _ = chown(temporary, Some(before.uid()), None);
+            if chown(temporary, None, Some(before.gid())).is_ok() {
+                let _ = std::fs::set_permissions(temporary, before.permissions());
+            }
+        }
+        std::fs::rename(temporary, &path)
+    })
 }
 
 /// Creates a file atomically: even after a power failure, the file is either complete or missing. Fails if the file
@@ -297,5 +314,20 @@ mod tests {
         let locked = outer.path().join("a/b");
         let _lock = lock_folder(&locked).unwrap();
         assert_eq!((mode(&locked), mode(&outer.path().join("a"))), (0o700, 0o700));
+    }
+
+    #[test]
+    fn a_replaced_file_keeps_its_owner_group_and_mode() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("file");
+        write_atomically(&path, b"old", 0o640).unwrap();
+        // Only root can give a file away.
+        let _ = chown(&path, None, Some(65534));
+        let access = || path.metadata().map(|file| (file.uid(), file.gid(), file.mode())).unwrap();
+        let before = access();
+
+        replace_keeping_access(&path, b"new").unwrap();
+
+        assert_eq!((access(), std::fs::read(&path).unwrap()), (before, b"new".to_vec()));
     }
 }
