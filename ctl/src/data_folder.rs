@@ -7,6 +7,8 @@ use pinfold_common::{Error, Result};
 
 /// The folder that is used within one that has other files.
 const SUBFOLDER: &str = "pinfold";
+/// A lower limit for the content is a mistake.
+pub const MIN_CAPACITY_BYTES: u64 = 1_000_000;
 /// The folders that every block store has.
 const STORE_FOLDERS: [&str; 2] = ["blocks", "incoming"];
 

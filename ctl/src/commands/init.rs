@@ -30,7 +30,6 @@ use crate::{data_folder, output};
 
 /// Maximum length of an invitation on standard input.
 const MAX_INVITATION_BYTES: u64 = 64 * 1024;
-const MIN_CAPACITY_BYTES: u64 = 1_000_000;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Init {
@@ -339,7 +338,7 @@ fn storage(machine: &Machine, file: &File) -> Outcome<Overrides> {
     let mut keys = Overrides::new();
     if let Some(capacity) = &machine.capacity {
         let bytes = parse_size(capacity).map_err(|error| Failure::local("reading --capacity", error))?;
-        if (1..MIN_CAPACITY_BYTES).contains(&bytes) {
+        if (1..data_folder::MIN_CAPACITY_BYTES).contains(&bytes) {
             return Err(Failure::local("reading --capacity", "must be at least 1MB; add a unit, as in 2TB"));
         }
         keys.push(("ipfs.embedded.storage_max_bytes", json!(bytes)));

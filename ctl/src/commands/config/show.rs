@@ -6,14 +6,14 @@ use pinfold_common::config::keys::{Key, SECTIONS, Section, Use, environment_name
 use pinfold_common::config::{File, Origin, closest_name, displayed_value};
 use serde_json::json;
 
-use super::args;
+use super::load;
 use crate::cli::{Encoding, Global};
 use crate::client::{Failure, Outcome};
 use crate::output;
 
 pub fn run(global: &Global, wanted: &[String]) -> Outcome {
     let failed = |error: pinfold_common::Error| Failure::local("reading the configuration", error);
-    let (file, problems) = File::load_valid_part(&args(global)).map_err(failed)?;
+    let (file, problems) = load(global).map_err(failed)?;
     for problem in problems {
         output::note(format_args!("ignored: {problem}"));
     }
