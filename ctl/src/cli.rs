@@ -55,6 +55,16 @@ pub struct Global {
     /// commands that neither create nor start one use the installed peer in /var/lib/pinfold [default: ~/.ipfs-cluster]
     #[arg(short = 'c', long = "config", env = "IPFS_CLUSTER_PATH", value_name = "FOLDER", global = true)]
     pub config: Option<PathBuf>,
+    #[arg(skip)]
+    pub given: Given,
+}
+
+/// Which options the user has given, where that differs from having their default values.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Given {
+    pub host: bool,
+    /// As an argument, and not as a variable.
+    pub config: bool,
 }
 
 impl Global {

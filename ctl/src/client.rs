@@ -1,5 +1,6 @@
 //! Connects to the peer that the global options name.
 
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,25 +8,31 @@ use std::time::Duration;
 use pinfold_client::tls::Trust;
 pub use pinfold_client::{Client, Failure, Outcome};
 use pinfold_client::{Credentials, Settings};
-use pinfold_common::config::{Args, PEER_OF_UP, in_effect};
+use pinfold_common::address::host_port;
+use pinfold_common::config::{Args, FILE_NAME, File, PEER_OF_UP, in_effect};
 use pinfold_common::machine::admin_socket;
 use pinfold_common::security::password;
 
 use crate::cli::{DEFAULT_HOST, Global};
 
+const API_ADDRESS: &str = "api.restapi.http_listen_multiaddress";
+
 impl Global {
     pub async fn connect(&self) -> Outcome<Client> {
-        Client::connect(Settings { credentials: credentials(self)?, ..settings(self) }).await
+        Client::connect(Settings { credentials: credentials(self)?, ..settings(self)? }).await
     }
 }
 
 /// If a request has failed because the peer requires TLS, returns an error that suggests `--https`.
 pub async fn explain(global: &Global, failure: Failure) -> Failure {
-    settings(global).explain(failure).await
+    match settings(global) {
+        Ok(settings) => settings.explain(failure).await,
+        Err(_) => failure,
+    }
 }
 
 /// Has no credentials, because reading them may ask for a password.
-fn settings(global: &Global) -> Settings {
+fn settings(global: &Global) -> Outcome<Settings> {
     let trust = match &global.ca_cert {
         Some(path) => Some(Trust::File(path.clone())),
         None if global.no_check_certificate => Some(Trust::Everything),
@@ -34,14 +41,45 @@ fn settings(global: &Global) -> Settings {
     // If a local peer does not listen at the default address, another one may, and that one is meant.
     let (folders, fallback_folders) =
         local_peers(global).into_iter().partition(|folder| global.config.is_some() || has_default_port(folder));
-    Settings {
-        hosts: global.host.clone(),
+    Ok(Settings {
+        hosts: hosts(global)?,
         trust,
         credentials: Credentials::default(),
         timeout: (global.timeout > 0).then(|| Duration::from_secs(global.timeout)),
         folders,
         fallback_folders,
+    })
+}
+
+/// `--config` must not lead to another peer that listens at the default address.
+fn hosts(global: &Global) -> Outcome<Vec<String>> {
+    let Some(folder) = global.config.as_ref().filter(|_| !global.given.host && global.host == [DEFAULT_HOST]) else {
+        return Ok(global.host.clone());
+    };
+    match configured_hosts(folder) {
+        Ok(hosts) => Ok(hosts),
+        Err(_) if admin_socket::path(folder).exists() && folder.join(FILE_NAME).exists() && !global.uses_tls() => {
+            Ok(Vec::new())
+        }
+        Err(error) if global.given.config => Err(Failure::local("finding the peer of --config", error)),
+        // The variable is often set for a peer that is not on this machine, or that belongs to another user.
+        Err(_) => Ok(global.host.clone()),
     }
+}
+
+/// The addresses with which the peer was started, or else those of its configuration.
+fn configured_hosts(folder: &Path) -> pinfold_common::Result<Vec<String>> {
+    let (mut file, _) = File::load_valid_part(&Args { folder: Some(folder.to_owned()), ..Args::default() })?;
+    if let Some(started) = in_effect::load(folder).remove(API_ADDRESS) {
+        file = file.try_with(API_ADDRESS, started.value)?;
+    }
+    let addresses = file.multiaddrs(API_ADDRESS)?;
+    let local = |address: String| match address.parse::<SocketAddr>() {
+        Ok(SocketAddr::V4(any)) if any.ip().is_unspecified() => format!("127.0.0.1:{}", any.port()),
+        Ok(SocketAddr::V6(any)) if any.ip().is_unspecified() => format!("[::1]:{}", any.port()),
+        Ok(_) | Err(_) => address,
+    };
+    Ok(addresses.iter().filter_map(|address| host_port(address).ok()).map(local).collect())
 }
 
 /// A token takes precedence over a password. A missing password is read from the terminal. Empty values are ignored,
@@ -79,7 +117,7 @@ fn local_peers(global: &Global) -> Vec<PathBuf> {
 }
 
 fn has_default_port(folder: &Path) -> bool {
-    let listening = in_effect::load(folder).remove("api.restapi.http_listen_multiaddress");
+    let listening = in_effect::load(folder).remove(API_ADDRESS);
     listening.is_some_and(|setting| setting.value.to_string().contains("/tcp/9094\""))
 }
 

@@ -45,6 +45,7 @@ impl Access {
             ca_cert: Some(self.trusted.clone()),
             no_check_certificate: false,
             config: None,
+            given: ctl::cli::Given::default(),
         };
         global.connect().await
     }

@@ -106,6 +106,9 @@ impl Settings {
             return Ok((LOCAL_HOST.to_owned(), Route::Direct(channel)));
         }
         match problems.len() {
+            0 if !self.folders.is_empty() => Err(Failure::Network(
+                "connect to the socket of the peer: it is stopped, or belongs to another user".to_owned(),
+            )),
             0 => Err(Failure::local("reading --host", "no address")),
             _ => Err(Failure::Network(problems.join("\n"))),
         }

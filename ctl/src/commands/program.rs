@@ -89,12 +89,17 @@ impl Cli {
         };
         let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
         cli.global.format = format_flag(&matches).or(cli.global.format);
+        cli.global.given = crate::cli::Given {
+            host: matches.value_source("host") != Some(ValueSource::DefaultValue),
+            config: matches.value_source("config") == Some(ValueSource::CommandLine),
+        };
         // `doctor` examines only one peer. If both --config and PINFOLD_HOST name one, --config takes precedence.
         if matches!(cli.command, Command::Doctor)
-            && matches.value_source("config") == Some(ValueSource::CommandLine)
+            && cli.global.given.config
             && matches.value_source("host") == Some(ValueSource::EnvVariable)
         {
             cli.global.host = vec![DEFAULT_HOST.to_owned()];
+            cli.global.given.host = false;
         }
         Ok(cli)
     }

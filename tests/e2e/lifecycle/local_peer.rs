@@ -75,3 +75,14 @@ async fn root_leaves_no_files_of_its_own() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_folder_of_a_stopped_peer_leads_to_its_own_address_or_nowhere() {
+    let stopped = super::Machine::init(&["--set", "api.restapi.http_listen_multiaddress=/ip4/0.0.0.0/tcp/1"]).await;
+    let (code, output) = super::ctl(&stopped.folder, &["id"]).await;
+    assert!(code != 0 && output.contains("127.0.0.1:1:"), "{output}");
+
+    let nowhere = super::Machine::new();
+    let (code, output) = super::ctl(&stopped.folder, &["--config", nowhere.folder.to_str().unwrap(), "id"]).await;
+    assert!(code != 0 && output.contains("finding the peer of --config"), "{output}");
+}

@@ -139,6 +139,7 @@ fn settings(flags: &Given) -> Outcome<Global> {
         ca_cert: None,
         no_check_certificate: https && flags.is_on("no-check-certificate"),
         config: None,
+        given: crate::cli::Given::default(),
     })
 }
 
