@@ -3,6 +3,7 @@
 //! Each group uses only those before it: [`machine`], [`security`], [`telemetry`], [`rpc`], [`config`], [`model`],
 //! [`formats`], [`program`]. The basic types of `pinfold-base` are exported here too.
 
+pub mod arguments;
 pub mod config;
 pub mod formats;
 pub mod machine;

@@ -399,6 +399,7 @@ fn known_peer(text: &str) -> Result<KnownPeer> {
 /// comma-separated list, as in IPFS Cluster. Ignores this peer's own address.
 fn bootstrap_peers(file: &File, lists: &[String], own: &PeerId) -> Result<Vec<KnownPeer>> {
     let mut source = "--bootstrap";
+    pinfold_common::arguments::check_names_cluster(source, lists, file.folder())?;
     let mut texts = Vec::new();
     texts.extend(lists.iter().flat_map(|list| list.split(',')).map(|text| text.trim().to_owned()));
     texts.retain(|text| !text.is_empty());

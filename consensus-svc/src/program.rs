@@ -2,8 +2,9 @@
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use pinfold_common::VERSION;
+use pinfold_common::arguments::without_empty_variables;
 use pinfold_common::config::Args;
 use pinfold_common::machine::installation;
 use pinfold_common::program::service;
@@ -40,7 +41,8 @@ enum Offline {
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
-    let Cli { command, args, bootstrap } = Cli::parse();
+    let matches = without_empty_variables(Cli::command()).get_matches();
+    let Cli { command, args, bootstrap } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match command {
         Some(Offline::State(mut command)) => {
             service::command(ServiceKind::Consensus, &args.clone().or_installed(), |file| {

@@ -75,6 +75,13 @@ pub struct Key {
 }
 
 impl Key {
+    /// Whether a variable with this text counts as not set. An empty one must not make a peer forget its cluster.
+    pub fn is_unset_by(&self, text: &str) -> bool {
+        let names_cluster =
+            ["cluster.secret", "cluster.bootstrap", "cluster.other_peers", "consensus.raft.init_peerset"];
+        text.is_empty() && names_cluster.contains(&self.path)
+    }
+
     pub fn all() -> impl Iterator<Item = &'static Key> {
         KEYS.iter()
     }

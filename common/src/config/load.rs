@@ -203,6 +203,9 @@ impl LoadedConfig {
                 self.ignore(name, "Pinfold has no such variable.");
                 continue;
             };
+            if key.is_unset_by(&text) {
+                continue;
+            }
             let target = match key.usage {
                 Use::Ignored => {
                     self.ignore(name, key.description());

@@ -4,6 +4,7 @@ use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use pinfold_common::address;
+use pinfold_common::arguments::check_names_cluster;
 use pinfold_common::config::{Args, FILE_NAME, File, Overrides, keys::KEYS, write_new};
 use pinfold_common::files::create_private_folder;
 use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
@@ -124,6 +125,13 @@ pub fn run(global: &Global, arguments: Init) -> Outcome {
     if arguments.consensus != "raft" {
         return Err(Failure::local("reading --consensus", "only raft is supported"));
     }
+    for (option, values) in [
+        ("--join", arguments.join.as_slice()),
+        ("--secret", arguments.secret.as_slice()),
+        ("--peers", &arguments.peers),
+    ] {
+        check_names_cluster(option, values, &folder).map_err(|error| Failure::local("initialising", error))?;
+    }
     owner::as_owner_of(&folder, || {
         let failed = |error: pinfold_common::Error| Failure::local("initialising", error);
         let invitation = arguments.join.as_deref().filter(|text| !text.is_empty());
@@ -174,8 +182,7 @@ fn write_configuration(global: &Global, folder: &Path, arguments: &Init) -> Outc
     Ok(())
 }
 
-/// Chooses between an invitation and a secret. Ignores an empty invitation, because a Compose file may set
-/// PINFOLD_INVITATION to an empty value.
+/// Chooses between an invitation and a secret.
 fn origin(invitation: Option<&str>, secret: Option<&str>) -> Outcome<Origin> {
     let secret = secret
         .map(|text| ClusterSecret::parse(text).map_err(|error| Failure::local("reading the cluster secret", error)));
@@ -403,6 +410,7 @@ pub fn environment() -> Overrides {
         .filter(|key| key.path != "cluster.secret")
         .filter_map(|key| {
             let text = std::env::var(pinfold_common::config::keys::environment_name(key.path)).ok()?;
+            let text = Some(text).filter(|text| !key.is_unset_by(text))?;
             pinfold_common::config::from_text(key, &text).ok().map(|value| (key.path, value))
         })
         .collect()

@@ -9,6 +9,7 @@ use clap::ArgAction;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use pinfold_common::arguments::without_empty_variables;
 use pinfold_common::query::parse_switch;
 
 use super::add::arguments::Add;
@@ -79,7 +80,7 @@ impl Cli {
 
     /// Parses the arguments. The first one is the name of the program.
     pub fn parse_arguments(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
-        let mut definition = help::shorten(Cli::definition());
+        let mut definition = without_empty_variables(help::shorten(Cli::definition()));
         let arguments = without_switch_values(&definition, arguments);
         let matches = match definition.try_get_matches_from_mut(&arguments) {
             Err(error) if help::asks_for_all(&error, &arguments) => {

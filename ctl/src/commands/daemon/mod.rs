@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::arguments::check_names_cluster;
 use pinfold_common::config::File;
 use pinfold_common::program::service::{EXIT_NOT_LEFT, EXIT_REFUSED, EXIT_REMOVED};
 use pinfold_common::program::systemd;
@@ -52,6 +53,8 @@ pub async fn run(global: &Global, arguments: Daemon) -> Outcome {
     // Ignore an invalid configuration here. `Peer::start` reports the problem.
     let log = configured.map(|configured| configured.log).unwrap_or_default();
     let telemetry = Telemetry { log: LogOptions { file: None, ..log }, ..Telemetry::default() };
+    check_names_cluster("--bootstrap", &arguments.bootstrap, &folder)
+        .map_err(|error| Failure::local("starting the peer", error))?;
     let _telemetry =
         telemetry::init(ServiceKind::Ctl, &telemetry).map_err(|error| Failure::local("starting the log", error))?;
     tokio::spawn(systemd::feed_watchdog());
