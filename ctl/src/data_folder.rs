@@ -3,7 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
+use pinfold_common::config::File;
+use pinfold_common::machine::installation::used_disk_advice;
+use pinfold_common::machine::member::{MEMBER_FILE, PlannedJoin};
 use pinfold_common::{Error, Result};
+
+use crate::output;
 
 /// The folder that is used within one that has other files.
 const SUBFOLDER: &str = "pinfold";
@@ -28,6 +33,19 @@ pub fn check(folder: &Path) -> Result<()> {
     }
     if has_other_files(folder)? {
         return Err(Error::invalid(format!("{} has other files; choose a new folder", folder.display())));
+    }
+    Ok(())
+}
+
+/// Keeps a peer that is no member from creating a cluster if an earlier peer has used its data folder. The new cluster
+/// would have none of the pins on that disk.
+pub fn prevent_founding(file: &File) -> Result<()> {
+    let folder = file.folder();
+    let data = folder.join(file.string("ipfs.embedded.folder")?);
+    let is_used = file.string("ipfs.backend")? == "embedded" && has_store(&data);
+    if is_used && !folder.join(MEMBER_FILE).exists() && PlannedJoin::load(folder)?.is_none() {
+        output::note(format_args!("Warning: {}", used_disk_advice(folder)));
+        PlannedJoin { has_used_disk: true, ..PlannedJoin::default() }.save_and_keep_content(folder)?;
     }
     Ok(())
 }

@@ -135,6 +135,16 @@ pub fn rejoin_advice(folder: &Path) -> String {
     format!("run `ctl peers invite` on a member, and `{}` with that invitation here", with_config("ctl rejoin", folder))
 }
 
+/// Says why a new peer on a used data disk does not create a cluster, and what to do.
+pub fn used_disk_advice(folder: &Path) -> String {
+    format!(
+        "the data disk has the content of an earlier cluster, so this peer creates no new one. To return to that cluster, \
+         run `ctl peers invite --replace <old peer>` on a member, and start this peer with the invitation. If that cluster \
+         is gone, run `{}`",
+        with_config("ctl init --found", folder)
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -54,6 +54,8 @@ pub struct PlannedJoin {
     pub returns: bool,
     /// An operator has told this peer to create a cluster instead.
     pub founds: bool,
+    /// The data disk has the content of an earlier peer, so this peer must not create a cluster unless it is told to.
+    pub has_used_disk: bool,
 }
 
 impl PlannedJoin {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
 use pinfold_common::ids::peer_from_bytes;
-use pinfold_common::machine::installation::rejoin_advice;
+use pinfold_common::machine::installation::{rejoin_advice, used_disk_advice};
 use pinfold_common::machine::member::{Member, PlannedJoin};
 use pinfold_common::model::phrases::count;
 use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
@@ -84,6 +84,7 @@ pub async fn join(
             [] => match shutdown.race(other_peers::survey(config, channels)).await? {
                 Survey::Members(members) => members,
                 Survey::NoState if way.may_found => return Some(Joined::As(founder(config))),
+                Survey::NoState if way.planned.has_used_disk => wait_because(reason, used_disk_advice(&config.folder)),
                 Survey::NoState => {
                     wait_because(reason, format!("no other member is known; {}", rejoin_advice(&config.folder)))
                 }

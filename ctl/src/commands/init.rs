@@ -48,8 +48,8 @@ pub struct Init {
     /// `CLUSTER_…` variables (except the secret), because the peer reads these variables at every start
     #[arg(long, conflicts_with = "force")]
     pub if_missing: bool,
-    /// Let a peer without state create a new cluster, although it has an invitation or waits for `cluster.other_peers`.
-    /// An existing configuration is kept
+    /// Let a peer without state create a new cluster, although it has an invitation or a used data disk, or waits for
+    /// `cluster.other_peers`. An existing configuration is kept
     #[arg(long, conflicts_with = "force")]
     pub found: bool,
     /// Multiaddresses of the other peers that create the cluster together with this one, ending in /p2p/<peer ID> and
@@ -245,6 +245,7 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
     let file = File::load(&Args { folder: Some(folder.to_owned()), ..Args::default() });
     let peerstore = file.as_ref().unwrap_or(&File::defaults()).string("cluster.peerstore_file").map_err(failed)?;
     write_peerstore(&folder.join(peerstore), founders)?;
+    file.as_ref().map_or(Ok(()), data_folder::prevent_founding).map_err(failed)?;
     if let Some(network) = file.as_ref().ok().and_then(network::describe) {
         output::note(format_args!("IPFS network: {network}"));
     }

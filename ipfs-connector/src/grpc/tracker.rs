@@ -224,7 +224,13 @@ impl Tracker for TrackerService {
     }
 }
 
+const OF_OTHER_CLUSTER: &str = "on hold: these pins belong to another cluster, which has used this disk before, and this \
+    may be their only copy; to bring the disk back to that cluster, use `ctl rejoin`";
+
 async fn list_held(shared: &Shared, replies: &mpsc::Sender<Result<HeldReply, Status>>) {
+    let is_foreign = crate::tracker::provenance::has_changed(shared.node.as_ref()).await;
+    let explain =
+        |unpin: HeldUnpin| if is_foreign { HeldUnpin { why: OF_OTHER_CLUSTER.to_owned(), ..unpin } } else { unpin };
     for (reason, cause) in [(HoldReason::Guarded, Cause::Guard), (HoldReason::Adopted, Cause::Adopted)] {
         let mut after = CidBytes::default();
         loop {
@@ -238,7 +244,7 @@ async fn list_held(shared: &Shared, replies: &mpsc::Sender<Result<HeldReply, Sta
             };
             let Some(last) = items.last() else { break };
             after.clone_from(&last.cid);
-            let items = items.iter().map(|item| held_unpin(item, cause)).collect();
+            let items = items.iter().map(|item| explain(held_unpin(item, cause))).collect();
             if replies.send(Ok(HeldReply { items, count: 0 })).await.is_err() {
                 return;
             }

@@ -32,13 +32,13 @@ use tokio::sync::{Notify, watch};
 
 use crate::error::Result;
 use crate::node::IpfsNode;
-use crate::tracker::adoption;
 use crate::tracker::causes::Causes;
 use crate::tracker::plan::item::{HoldReason, PinsetEntry};
 use crate::tracker::plan::reconcile::{Anomalies, GuardDecision, mass_unpin_guard};
 use crate::tracker::queue::Queue;
 use crate::tracker::scheduler::PauseReason;
 use crate::tracker::store::{Change, ChangeOrigin, Store};
+use crate::tracker::{adoption, provenance};
 
 /// Timeout for opening the stream. Later, keep-alive messages detect a broken connection.
 const OPEN_DEADLINE: Duration = Duration::from_secs(10);
@@ -112,6 +112,10 @@ impl Follower {
         let channel = self.channels.to(ServiceKind::Consensus, &self.own, &self.consensus);
         let has_rejoined = self.peer_folder.join(REJOINED_FILE).exists();
         let cursor = self.store.cursor().filter(|_| !has_rejoined);
+        // The store may be unable to write. The pinset must be followed anyway.
+        if let Some(known) = &cursor {
+            let _ = provenance::note_cluster(self.node.as_ref(), &known.cluster_id).await;
+        }
         if has_rejoined {
             adoption::adopt(&self.store, self.node.as_ref()).await?;
             // Until then, the pinset is only a part of what the cluster knows.
@@ -231,6 +235,12 @@ impl Follower {
     async fn begin_comparison(&self, cursor: Cursor, has_rejoined: bool) -> Result<Comparison> {
         self.set_caught_up(false);
         let known = self.store.cursor();
+        let held =
+            self.store.count_held(HoldReason::Adopted).await? + self.store.count_held(HoldReason::Guarded).await?;
+        if known.is_some() && held == 0 {
+            let _ = provenance::forget_change(self.node.as_ref()).await;
+        }
+        let _ = provenance::note_cluster(self.node.as_ref(), &cursor.cluster_id).await;
         let lineage_changed = known
             .as_ref()
             .is_some_and(|known| known.cluster_id != cursor.cluster_id || known.lineage != cursor.lineage);

@@ -23,6 +23,7 @@ mod pin_list_cache;
 pub mod pinned_holds;
 pub mod plan;
 pub mod probe;
+pub mod provenance;
 pub mod queue;
 mod repair;
 mod repair_attempts;

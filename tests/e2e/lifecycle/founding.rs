@@ -1,6 +1,6 @@
 //! No peer creates a cluster by accident.
 
-use super::{Machine, ctl};
+use super::{Machine, copy_folder, ctl, ctl_prints, start, upload_to, wait_for_text, wait_until_ready};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_option_that_should_name_a_cluster_is_an_error_and_an_empty_variable_is_unset() {
@@ -17,4 +17,21 @@ async fn an_empty_option_that_should_name_a_cluster_is_an_error_and_an_empty_var
     }
     let (code, output) = ctl(&machine.folder, &["daemon", "--bootstrap", ""]).await;
     assert!(code != 0 && output.contains("--bootstrap is empty"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_used_disk_founds_a_cluster_only_on_request_and_its_pins_are_named_as_those_of_another() {
+    let cluster = start(1).await;
+    upload_to(&cluster, &[0], 1).await;
+    cluster.peer(0).stop().await;
+    let disk = Machine::new();
+    copy_folder(&cluster.peer(0).folder.join("ipfs"), &disk.folder);
+
+    let new = Machine::init(&["--data", disk.folder.to_str().unwrap()]).await;
+    let _running = new.start();
+
+    wait_for_text(&new.folder, &["health", "ready"], "the content of an earlier cluster").await;
+    ctl_prints(&new.folder, &["init", "--found"]).await;
+    wait_until_ready(&new.folder).await;
+    wait_for_text(&new.folder, &["approve"], "belong to another cluster").await;
 }

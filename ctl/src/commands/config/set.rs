@@ -6,6 +6,7 @@ use std::path::Path;
 use pinfold_common::Error;
 use pinfold_common::config::keys::{Key, Kind, environment_name};
 use pinfold_common::config::{self, FILE_NAME, File, Origin, Overrides, from_text};
+use pinfold_common::machine::owner::as_owner_of;
 use pinfold_common::model::zone;
 use serde_json::{Value, json};
 
@@ -50,6 +51,9 @@ pub async fn run(global: &Global, words: Vec<String>) -> Outcome {
     }
 
     let keys: Vec<&str> = all.iter().map(|(key, _)| *key).collect();
+    if keys.contains(&DATA_FOLDER) {
+        as_owner_of(&folder, || data_folder::prevent_founding(&file)).map_err(failed)?;
+    }
     let needs_restart = keys.iter().any(|key| !config::is_reloaded(key));
     let named = pairs.iter().filter_map(|[name, _]| key_named(name).ok()).map(|key| key.path);
     let unchanged = named.filter(|key| !keys.contains(key));
