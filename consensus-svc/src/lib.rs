@@ -479,6 +479,7 @@ async fn serve_member(
     tasks.spawn(essential("membership supervisor", membership::supervise(membership.clone(), stop()), stop()));
     tasks.spawn(essential("pending members", membership::resolve_pending_members(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("cluster secret", secret.run(stop()), stop()));
+    tasks.spawn(essential("invitations", membership::invitations::end_obsolete(membership.clone(), stop()), stop()));
     tasks.spawn(essential("removals", membership::finish_removals(membership.clone(), stop()), stop()));
     tasks.spawn(essential("contact reports", contacts::report(cluster.clone(), repin.clone(), stop()), stop()));
     tasks.spawn(essential("expiry", expiry::run(cluster.clone(), stop()), stop()));

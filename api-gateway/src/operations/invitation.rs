@@ -7,13 +7,16 @@ use pinfold_common::address::{is_loopback, multiaddr_of};
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::machine::interfaces;
 use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeerState};
+use pinfold_common::rpc::channel::call;
 use pinfold_common::security::tls::ServiceKind;
-use pinfold_common::{Error, PeerId, Result};
+use pinfold_common::{Code, Error, PeerId, Result};
+use pinfold_proto::types::{InvitationsCall, InvitationsReply};
 use pinfold_proto::{api, types};
 
 use super::audit;
 use super::{Operations, Permission};
 use crate::auth::User;
+use crate::cluster::WRITE_DEADLINE;
 
 /// Maximum number of members in an invitation. A new peer needs only one of them.
 const MAX_MEMBERS: usize = 4;
@@ -35,6 +38,23 @@ impl Operations {
         invited
     }
 
+    pub async fn invitations(&self, user: &User, request: InvitationsCall) -> Result<InvitationsReply> {
+        user.require(Permission::Admin)?;
+        if !request.open.is_empty() {
+            return Err(Error::invalid("open: must be empty; Invite creates invitations"));
+        }
+        let withdrawn = request.withdraw.clone();
+        let reply = self.change_invitations(request).await;
+        if !withdrawn.is_empty() {
+            audit::record(user, "withdraw invitations", &audit::peer_name(&withdrawn), &reply);
+        }
+        reply
+    }
+
+    async fn change_invitations(&self, request: InvitationsCall) -> Result<InvitationsReply> {
+        call("ask for the invitations", WRITE_DEADLINE, self.cluster.peerset().invitations(request)).await
+    }
+
     async fn replacement(&self, user: &User, request: &api::InviteRequest) -> Result<types::Replacement> {
         let peer = peer_from_bytes(&request.replace)?;
         let view = self.cluster.view();
@@ -42,7 +62,14 @@ impl Operations {
         if peer == self.cluster.own {
             return Err(Error::rejected("this peer is running; ask another one, and stop this one before the join"));
         }
+        let open = InvitationsCall { open: request.replace.clone(), ..InvitationsCall::default() };
+        let records = match self.change_invitations(open).await {
+            // The cluster has no leader, or one with 0.5.0.
+            Err(error) if matches!(error.code, Code::Unavailable | Code::Incompatible) => Vec::new(),
+            reply => reply?.invitations,
+        };
         Ok(types::Replacement {
+            id: records.iter().find(|record| record.peer_id == request.replace).map_or(0, |record| record.id),
             node_id: old.node_id,
             peername: old.name.clone(),
             zone: self.zones(user).await?.remove(&request.replace).unwrap_or_default(),

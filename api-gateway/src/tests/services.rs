@@ -201,6 +201,10 @@ impl Peers for Consensus {
         Err(Error::not_found("no such peer").into())
     }
 
+    async fn invitations(&self, _: Request<types::InvitationsCall>) -> Answer<types::InvitationsReply> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
     async fn drain(&self, _: Request<consensus::DrainPeerCall>) -> Answer<consensus::DrainPeerReply> {
         Err(Status::unimplemented("not in these tests"))
     }

@@ -46,6 +46,8 @@ pub struct PlannedJoin {
     pub members: Vec<String>,
     /// The node whose place this peer takes; 0: none.
     pub replaces: u64,
+    /// The ID in the invitation that names `replaces`.
+    pub invitation: u64,
     /// Whether pins that have no copy on another peer may be given up.
     pub force: bool,
     /// This peer's own node, which has lost log entries and must make way for a new one; 0: none.

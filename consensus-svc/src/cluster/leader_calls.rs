@@ -118,6 +118,15 @@ impl LeaderCall for consensus::ChangeNameCall {
     }
 }
 
+impl LeaderCall for types::InvitationsCall {
+    type Reply = types::InvitationsReply;
+    const ACTION: &str = "ask the leader for the invitations";
+
+    async fn send(channel: Channel, request: Request<Self>) -> Answer<Self::Reply> {
+        forward(channel).invitations(request).await
+    }
+}
+
 impl LeaderCall for types::RotateSecretCall {
     type Reply = types::RotateSecretReply;
     const ACTION: &str = "ask the leader to change the cluster secret";

@@ -17,8 +17,9 @@ use pinfold_proto::consensus::{CancelCall, ReserveBlocksCall, ReserveCall, Reser
 use pinfold_proto::consensus::{DecideCall, DecideReply};
 use pinfold_proto::types::ReservationsReply;
 use pinfold_proto::types::{
-    ContentBackups, MaintainCall, MaintainReply, MoveCall, Pin, RecordBackupCall, RepinChangeCall, RepinStatusCall,
-    RepinStatusReply, RotateSecretCall, RotateSecretReply, UnsatisfiedCall, UnsatisfiedReply, UsageCall, UsageReply,
+    ContentBackups, InvitationsCall, InvitationsReply, MaintainCall, MaintainReply, MoveCall, Pin, RecordBackupCall,
+    RepinChangeCall, RepinStatusCall, RepinStatusReply, RotateSecretCall, RotateSecretReply, UnsatisfiedCall,
+    UnsatisfiedReply, UsageCall, UsageReply,
 };
 use tonic::{Request, Response, Status};
 
@@ -55,6 +56,10 @@ impl Forward for Services {
     async fn remove_peer(&self, request: Request<RemovePeerCall>) -> Result<Response<RemovePeerReply>, Status> {
         let departure = membership::remove(&self.membership, whole(request)?, Origin::Forwarded).await?;
         Ok(Response::new(RemovePeerReply { departure: Some(departure), index: self.cluster.state.applied_index() }))
+    }
+
+    async fn invitations(&self, request: Request<InvitationsCall>) -> Result<Response<InvitationsReply>, Status> {
+        Ok(Response::new(membership::invitations::change(&self.membership, whole(request)?, Origin::Forwarded).await?))
     }
 
     async fn drain_peer(&self, request: Request<DrainPeerCall>) -> Result<Response<DrainPeerReply>, Status> {

@@ -20,6 +20,7 @@ use pinfold_proto::consensus::{
     WatchAccountsReply, WatchCall, WatchReply,
 };
 use pinfold_proto::types;
+use pinfold_proto::types::{InvitationsCall, InvitationsReply};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
@@ -133,6 +134,10 @@ impl Peers for Joining {
     }
 
     async fn remove(&self, _request: Request<RemovePeerCall>) -> Result<Response<RemovePeerReply>, Status> {
+        Err(self.not_yet())
+    }
+
+    async fn invitations(&self, _request: Request<InvitationsCall>) -> Result<Response<InvitationsReply>, Status> {
         Err(self.not_yet())
     }
 

@@ -7,6 +7,7 @@ use pinfold_proto::consensus::{
     AddPeerCall, AddPeerReply, DeparturesCall, DeparturesReply, DigestCall, DigestReply, DrainPeerCall, DrainPeerReply,
     RemovePeerCall, RemovePeerReply, StatusCall, StatusReply, WatchCall, WatchReply,
 };
+use pinfold_proto::types::{InvitationsCall, InvitationsReply};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -73,6 +74,10 @@ impl Peers for Services {
     async fn remove(&self, request: Request<RemovePeerCall>) -> Result<Response<RemovePeerReply>, Status> {
         let departure = membership::remove(&self.membership, request.into_inner(), Origin::Own).await?;
         Ok(Response::new(RemovePeerReply { departure: Some(departure), index: self.cluster.state.applied_index() }))
+    }
+
+    async fn invitations(&self, request: Request<InvitationsCall>) -> Result<Response<InvitationsReply>, Status> {
+        Ok(Response::new(membership::invitations::change(&self.membership, request.into_inner(), Origin::Own).await?))
     }
 
     async fn drain(&self, request: Request<DrainPeerCall>) -> Result<Response<DrainPeerReply>, Status> {

@@ -244,6 +244,7 @@ async fn join_at(
         replaces: planned.replaces,
         may_give_up_copies: planned.force || has_old_disk,
         renews: planned.renews,
+        invitation: planned.invitation,
         ..join_call(config, Vec::new(), 0)
     };
     let reply = ask_leader(channels, channel, &request, "join a cluster").await.map_err(refused)?;

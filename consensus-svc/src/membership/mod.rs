@@ -10,6 +10,7 @@ mod checks;
 mod clones;
 mod departure;
 mod founding;
+pub mod invitations;
 mod invite;
 mod joining;
 mod old_disk;
@@ -75,6 +76,8 @@ pub struct Membership {
     rejection: watch::Sender<Option<String>>,
     /// Locked while this peer, as the leader, admits a peer or begins to change the cluster secret.
     admissions: tokio::sync::Mutex<()>,
+    /// Locked while this peer, as the leader, changes the record of an invitation.
+    invitations: tokio::sync::Mutex<()>,
     /// Locked while this peer, as the leader, removes a peer.
     removals: tokio::sync::Mutex<()>,
     /// Until this time, a second voter is allowed even if `max_voters` is 1, so that the first one can be removed.
@@ -96,6 +99,7 @@ impl Membership {
             waiting_removals: Mutex::default(),
             rejection: watch::Sender::new(None),
             admissions: tokio::sync::Mutex::default(),
+            invitations: tokio::sync::Mutex::default(),
             removals: tokio::sync::Mutex::default(),
             second_voter_until: Mutex::default(),
             joining: tokio::sync::Mutex::default(),

@@ -15,7 +15,7 @@ use pinfold_proto::{storage, types};
 
 use super::checks::{check_others_are_majority, responding};
 use super::departure::{Condition, remove_if_quorum_remains};
-use super::{Membership, propose};
+use super::{Membership, invitations, propose};
 use crate::cluster::Cluster;
 use crate::repin::plan::heirs;
 use crate::store::Facts;
@@ -39,7 +39,16 @@ pub(super) fn predecessor<'a>(
         return Err(Error::new(Code::Removed, format!("peer {joiner} was removed from this cluster")));
     }
     match peers.node(request.replaces) {
-        Some(old) if !peers.is_removed(old.node_id) => Ok(Some(old)),
+        Some(old) if !peers.is_removed(old.node_id) => {
+            if invitations::is_valid(&facts.settings, old.node_id, request.invitation) {
+                return Ok(Some(old));
+            }
+            Err(Error::rejected(format!(
+                "join: this invitation has ended, because it was withdrawn, {0} has returned, or the cluster was recovered; \
+                 `ctl peers invite --replace {0}` prints a new one",
+                old.name
+            )))
+        }
         // A former member may still have the invitation with which it has once joined.
         Some(old)
             if !heirs::is_heir(&facts.settings, old.node_id, joiner) && !peers.was_removed(PeerBytes::of(&bytes)) =>

@@ -154,13 +154,15 @@ pub fn new_cluster(config: &Config, applied: LogId, lineage: u64) -> InitialStat
         nodes: vec![node],
     };
     let membership = Membership { log_id: Some(log_id), membership: membership.into() };
+    let mut settings = versions::settings_of_new_state();
+    crate::membership::invitations::end_earlier(&mut settings, node_id);
     InitialState {
         cluster_id,
         lineage,
         applied,
         own,
         membership,
-        settings: versions::settings_of_new_state(),
+        settings,
         accounts: Default::default(),
         names: Default::default(),
     }

@@ -12,7 +12,7 @@ use super::import::new_cluster;
 use crate::changes;
 use crate::config::Config;
 use crate::error::Result;
-use crate::membership::SecretChange;
+use crate::membership::{SecretChange, invitations};
 use crate::state_folder::{Replacement, StateFolder};
 use crate::store::{InitialState, LogId, OfflineState, StateBuilder};
 
@@ -66,6 +66,7 @@ async fn recover(
     let mut initial = new_cluster(config, applied, facts.lineage + 1);
     initial.settings = facts.settings.clone();
     SecretChange::forget(&mut initial.settings);
+    invitations::end_earlier(&mut initial.settings, initial.own.node_id);
     initial.accounts = facts.accounts.clone();
     initial.names = crate::names::after_restore(&facts.names);
     let mut builder = StateBuilder::new(replacement.path()).await?;

@@ -54,6 +54,7 @@ pub fn plan_join(folder: &Path, invitation: &Invitation) -> Result<()> {
     if !planned.returns && !has_other_secret {
         let replacement = invitation.replacement.clone().unwrap_or_default();
         planned.replaces = replacement.node_id;
+        planned.invitation = replacement.id;
         planned.force = replacement.force;
     }
     if !planned.returns && has_other_secret {

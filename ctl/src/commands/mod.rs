@@ -134,6 +134,9 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Peers(Peers::Invite(arguments)) => {
             peers::invite::run(&global, &global.connect().await?, arguments).await
         }
+        Command::Peers(Peers::Invitations { withdraw }) => {
+            peers::invitations::run(&global.connect().await?, encoding, withdraw).await
+        }
         Command::Peers(Peers::Connect { hosts }) => peers::connect::run(&global, hosts).await,
         Command::Peers(Peers::Digest) => peers::digest::run(&global.connect().await?, encoding).await,
         Command::Peers(Peers::Add { peer, address }) => {

@@ -45,6 +45,30 @@ async fn a_replacement_waits_for_silence_and_for_consent_to_lose_an_only_copy_an
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_invitation_ends_when_it_is_withdrawn_or_its_peer_returns() {
+    let cluster = start(3).await;
+    let first = &cluster.peer(0).folder;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    let withdrawn = invite(&cluster, &["--replace", "peer2"]).await;
+    assert!(ctl_prints(first, &["peers", "invitations"]).await.contains("peer2"));
+    ctl_prints(first, &["peers", "invitations", "--withdraw", "peer2"]).await;
+    let outdated = invite(&cluster, &["--replace", "peer2"]).await;
+    let refuses = async |invitation: &str| {
+        let new = Machine::init(&["--join", invitation]).await;
+        let _running = new.start();
+        wait_for_text(&new.folder, &["health", "ready"], "this invitation has ended").await;
+    };
+    refuses(&withdrawn).await;
+
+    cluster.peer(2).resume().await;
+    wait_for_text(first, &["peers", "invitations"], "No invitation").await;
+    cluster.peer(2).kill().await;
+
+    refuses(&outdated).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_adopted_disk_keeps_the_only_copy_and_its_unknown_pins_wait_for_approval() {
     let cluster = start(3).await;
     let first = &cluster.peer(0).folder;

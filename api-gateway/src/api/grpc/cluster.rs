@@ -6,7 +6,7 @@ use pinfold_common::VERSION;
 use pinfold_common::time::Timestamp;
 use pinfold_doctor::Report;
 use pinfold_proto::api::{self, cluster_server};
-use pinfold_proto::types::{self, RotateSecretCall, RotateSecretReply};
+use pinfold_proto::types::{self, InvitationsCall, InvitationsReply, RotateSecretCall, RotateSecretReply};
 use pinfold_proto::{WIRE_VERSION, consensus};
 use tonic::{Request, Response, Status};
 
@@ -79,6 +79,11 @@ impl cluster_server::Cluster for ClusterApi {
     async fn invite(&self, request: Request<api::InviteRequest>) -> Result<Response<api::InviteReply>, Status> {
         let user = user_of(&request)?;
         Ok(Response::new(self.0.invite(&user, request.into_inner()).await?))
+    }
+
+    async fn invitations(&self, request: Request<InvitationsCall>) -> Result<Response<InvitationsReply>, Status> {
+        let user = user_of(&request)?;
+        Ok(Response::new(self.0.invitations(&user, request.into_inner()).await?))
     }
 
     async fn rotate_secret(&self, request: Request<RotateSecretCall>) -> Result<Response<RotateSecretReply>, Status> {

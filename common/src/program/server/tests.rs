@@ -88,6 +88,13 @@ impl Peers for FakePeers {
         Err(Status::unimplemented("not in this test"))
     }
 
+    async fn invitations(
+        &self,
+        _: Request<pinfold_proto::types::InvitationsCall>,
+    ) -> Result<Response<pinfold_proto::types::InvitationsReply>, Status> {
+        Err(Status::unimplemented("not in this test"))
+    }
+
     async fn drain(&self, _: Request<consensus::DrainPeerCall>) -> Result<Response<consensus::DrainPeerReply>, Status> {
         Err(Status::unimplemented("not in this test"))
     }

@@ -62,6 +62,7 @@ const EXAMPLES: &[&str] = &[
     "ctl peers connect 192.0.2.7 192.0.2.8",
     "ctl peers digest",
     "ctl peers drain attic-1",
+    "ctl peers invitations --withdraw attic-1",
     "ctl peers invite",
     "ctl peers maintenance attic-1 --for 2h",
     "ctl peers rm attic-1",

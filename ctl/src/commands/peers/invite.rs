@@ -85,6 +85,9 @@ async fn explain_replacement(client: &Client, peer_id: &[u8], old: &Replacement)
         "The new peer takes the place of {name}, at the old address or another one. If the data disk has survived, name \
          its folder with --data."
     ));
+    if old.id == 0 {
+        output::note("Warning: no leader with 0.6.0 has recorded this invitation, so you cannot withdraw it.");
+    }
     let Ok(survival) = client.cluster().survival(SurvivalCall::default()).await.map(tonic::Response::into_inner) else {
         return;
     };

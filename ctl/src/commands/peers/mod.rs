@@ -4,6 +4,7 @@ pub mod add;
 pub mod connect;
 pub mod digest;
 pub mod drain;
+pub mod invitations;
 pub mod invite;
 pub mod ls;
 pub mod maintenance;
@@ -25,6 +26,12 @@ pub enum Peers {
     /// The printed command contains the cluster secret. Treat it like a password: anyone who has it can join the
     /// cluster, until you change the secret with `ctl secret rotate`.
     Invite(invite::Invite),
+    /// List the peers for which an invitation with --replace is open
+    Invitations {
+        /// End the invitations that replace this peer
+        #[arg(long, value_name = "PEER")]
+        withdraw: Option<PeerArg>,
+    },
     /// Tell the peer on this machine where the others are, after their addresses have changed.
     ///
     /// This needs no leader. Run it on one peer, with the new addresses of all others.
