@@ -1,6 +1,7 @@
 //! Creates invitations, which contain everything that a new peer needs to join the cluster.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use multiaddr::Multiaddr;
 use pinfold_common::address::{is_loopback, multiaddr_of};
@@ -12,6 +13,7 @@ use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::types::{InvitationsCall, InvitationsReply};
 use pinfold_proto::{api, types};
+use tokio::time::{Instant, sleep};
 
 use super::audit;
 use super::{Operations, Permission};
@@ -22,6 +24,9 @@ use crate::cluster::WRITE_DEADLINE;
 const MAX_MEMBERS: usize = 4;
 /// Maximum number of addresses of a cluster's only member.
 const MAX_OWN_ADDRESSES: usize = 8;
+/// Maximum time for which the invitation of a replacement waits for the new cluster secret.
+const SECRET_DEADLINE: Duration = Duration::from_secs(20);
+const SECRET_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Operations {
     /// Returns an invitation. Only an administrator who has logged in gets the cluster secret.
@@ -33,6 +38,11 @@ impl Operations {
             return invited;
         }
         let replacement = self.replacement(user, &request).await;
+        // The change of the secret no longer waits for the replaced peer.
+        let deadline = Instant::now() + SECRET_DEADLINE;
+        while replacement.is_ok() && self.cluster.secrets().accepted.len() > 1 && Instant::now() < deadline {
+            sleep(SECRET_POLL_INTERVAL).await;
+        }
         let invited = replacement.and_then(|replacement| self.invitation(user, Some(replacement)));
         audit::record(user, "invite a replacement", &audit::peer_name(&request.replace), &invited);
         invited
@@ -83,7 +93,7 @@ impl Operations {
         if secrets.accepted.len() > 1 {
             return Err(Error::unavailable(
                 "the cluster secret is being changed, and no peer can join before the change is complete; `ctl secret \
-                 rotate` shows the progress",
+                 rotate` shows for which peers it waits",
             ));
         }
         let mut peerset = self.cluster.view().peerset.clone();

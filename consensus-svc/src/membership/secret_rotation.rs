@@ -4,6 +4,7 @@
 //! When all of them use it, they refuse the old one. [`SecretChange`] is a replicated record of the progress, so that
 //! the next leader can continue. Repeating a step is harmless.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,8 +22,9 @@ use pinfold_proto::types;
 use pinfold_proto::types::rotate_secret_reply::Phase;
 use pinfold_proto::types::{RotateSecretCall, RotateSecretReply, SecretDelay};
 
+use super::checks::responding;
 use super::secret_change::SecretChange;
-use super::{Membership, propose};
+use super::{Membership, invitations, propose};
 use crate::cluster::{Cluster, Leader, Origin, Retry};
 
 /// Deadline for a member to store the secret.
@@ -154,11 +156,14 @@ impl SecretRotation {
             };
         };
         let stored = self.at_all_members(&request(change, secret)).await;
-        let delays = stored.into_iter().filter_map(|(row, stored)| {
-            let reason = stored.err()?.message;
-            Some(SecretDelay { peer_id: row.peer_id, peername: row.name, reason })
-        });
-        let delays: Vec<SecretDelay> = delays.collect();
+        let mut delays = Vec::new();
+        for (row, stored) in stored {
+            if let Err(error) = stored
+                && !self.is_given_up(&row).await
+            {
+                delays.push(SecretDelay { peer_id: row.peer_id, peername: row.name, reason: error.message });
+            }
+        }
         let is_complete = delays.is_empty();
         *self.delays.lock() = delays;
         if !is_complete {
@@ -176,6 +181,14 @@ impl SecretRotation {
             "every member has completed this step of changing the cluster secret"
         );
         Ok(())
+    }
+
+    /// Whether a member is silent, and is to be removed or replaced. The change does not wait for it, because neither may
+    /// be possible before a new peer has joined. It stays a member until its copies have been checked.
+    async fn is_given_up(&self, row: &types::Peer) -> bool {
+        let cluster = self.cluster();
+        let is_leaving = row.removing || invitations::is_open(&cluster.state.facts().settings, row.node_id);
+        is_leaving && responding(cluster, &BTreeSet::from([row.node_id]), 1).await == 0
     }
 
     /// Sends a request to all other members, and carries it out on this peer.

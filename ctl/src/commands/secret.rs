@@ -23,7 +23,7 @@ pub enum Secret {
     /// and then change the secret.
     ///
     /// If this command is interrupted, the cluster continues the change. Run the command again to see the progress. The
-    /// change ends only when every peer has the new secret, so start or remove peers that are offline. Until then, the
+    /// change ends only when every peer has the new secret, so start, replace or remove peers that are offline. Until then, the
     /// old secret stays valid.
     ///
     /// Each peer saves the new secret in its service.json. If a peer gets its secret from the environment variable
@@ -95,6 +95,11 @@ fn text(reply: &RotateSecretReply) -> String {
     for delay in &reply.delays {
         text.push_str(&format!("    waiting for {}: {}\n", delay.peername, delay.reason));
     }
+    if !reply.delays.is_empty() {
+        text.push_str(
+            "    If a peer is gone for good, run `ctl peers invite --replace` or `ctl peers rm` with its name.\n",
+        );
+    }
     text
 }
 
@@ -109,6 +114,6 @@ mod tests {
         let delay = SecretDelay { peername: "peer2".into(), reason: "no connection".into(), ..SecretDelay::default() };
         let reply = RotateSecretReply { phase: Phase::Distributing.into(), delays: vec![delay] };
         let text = text(&reply);
-        assert!(text.starts_with("1/3 ") && text.ends_with("waiting for peer2: no connection\n"), "{text}");
+        assert!(text.starts_with("1/3 ") && text.contains("waiting for peer2: no connection\n"), "{text}");
     }
 }

@@ -69,6 +69,21 @@ async fn an_invitation_ends_when_it_is_withdrawn_or_its_peer_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_the_secret_does_not_wait_for_a_peer_that_is_to_be_replaced() {
+    let cluster = start(3).await;
+    let only = upload_to(&cluster, &[2], 1).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    cluster.api(0).rotate_secret(pinfold_proto::types::RotateSecretCall { start: true }).await.unwrap();
+
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+
+    let new = Machine::init(&["--join", &invitation]).await;
+    let _running = new.start();
+    wait_for_text(&new.folder, &["health", "ready"], &format!("the only copy of 1 pin, such as {only}")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_adopted_disk_keeps_the_only_copy_and_its_unknown_pins_wait_for_approval() {
     let cluster = start(3).await;
     let first = &cluster.peer(0).folder;
