@@ -38,13 +38,16 @@ pub enum StateCommand {
     Recover(RecoverArgs),
     /// Restore a backup made by ctl backup create, as a new cluster of one; the old state is kept as raft.old.0
     Restore(RestoreArgs),
+    /// Print whether this peer's cluster is empty, so that `ctl` may let the peer follow an invitation
+    #[command(hide = true)]
+    IsEmpty,
 }
 
 impl StateCommand {
     /// The option `--force`, if the command replaces the state.
     pub fn force(&mut self) -> Option<&mut bool> {
         match self {
-            StateCommand::Export(_) => None,
+            StateCommand::Export(_) | StateCommand::IsEmpty => None,
             StateCommand::Import(ImportArgs { force, .. })
             | StateCommand::Clean(CleanArgs { force })
             | StateCommand::Recover(RecoverArgs { force, .. })
@@ -133,6 +136,12 @@ pub async fn run(file: &File, command: StateCommand) -> Result<()> {
     match command {
         StateCommand::Export(arguments) => export::run(&folder, &arguments).await,
         StateCommand::Import(arguments) => import::run(&Config::from_file(file, &[])?, &folder, &arguments).await,
+        StateCommand::IsEmpty => {
+            let state = crate::store::OfflineState::open(folder.path(), &folder.scratch()).await?;
+            println!("{}", crate::membership::is_empty(state.state()));
+            state.close().await;
+            Ok(())
+        }
         StateCommand::Clean(arguments) => clean(&config, folder, &arguments),
         StateCommand::Recover(arguments) => recover::run(&Config::from_file(file, &[])?, &folder, &arguments).await,
         StateCommand::Restore(arguments) => restore(&Config::from_file(file, &[])?, &folder, arguments).await,

@@ -139,17 +139,19 @@ fn wait_because(reason: &watch::Sender<String>, why: String) -> Vec<KnownPeer> {
     Vec::new()
 }
 
-/// Whether this peer's cluster has no pins and has never had a second member. Only then may the peer give up its
-/// cluster to join another one.
+/// Whether this peer's cluster has nothing to lose: no pin, kept upload, name or user, and never a second member. Only
+/// then may the peer give up its cluster to join another one.
 ///
 /// The state must have all committed entries. The first entries of every cluster that one peer has founded look empty.
 pub fn is_empty(state: &State) -> bool {
     let never_arrived = |row: &&types::Peer| row.state() == types::peer::State::Removed && row.pending_since != 0;
     let facts = state.facts();
-    facts.peers.rows.values().filter(|row| !never_arrived(row)).count() == 1 && state.pin_count() == 0
+    let is_alone = facts.peers.rows.values().filter(|row| !never_arrived(row)).count() == 1;
+    let keeps_uploads = state.unpinned_sums().of_peers.values().any(|sum| sum.kept_bytes > 0);
+    is_alone && state.pin_count() == 0 && !keeps_uploads && facts.names.is_empty() && facts.accounts.users.is_empty()
 }
 
-/// Moves this peer to another cluster. Its own cluster must have no pins and no other members. Returns the new node ID.
+/// Moves this peer to another cluster. Its own cluster must be [empty](is_empty). Returns the new node ID.
 ///
 /// This peer's own cluster may get pins or members while the other cluster admits the peer. The peer then stays in its
 /// own cluster, and the leader of the other cluster revokes the admission.
@@ -158,7 +160,7 @@ pub async fn join_other_cluster(membership: &Membership, target: &KnownPeer) -> 
     let check = || match is_empty(&cluster.state) {
         true => Ok(()),
         false => Err(Error::rejected(format!(
-            "peer {} is a member of cluster {} with {} and {}: to join another cluster, remove it from this \
+            "peer {} is a member of cluster {} with {} and {}: to join another cluster, it must have no uploads, names or users either. Otherwise, remove it from this \
              one, and run `ctl rejoin` there with an invitation",
             cluster.own,
             hex::encode(&cluster.state.facts().cluster_id),

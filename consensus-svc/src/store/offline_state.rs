@@ -91,6 +91,10 @@ impl OfflineState {
         self.state.facts()
     }
 
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
     pub fn pin_count(&self) -> u64 {
         self.state.pin_count()
     }

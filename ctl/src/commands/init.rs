@@ -44,7 +44,7 @@ pub struct Init {
     /// Overwrite service.json without asking; an existing identity.json is always kept
     #[arg(short, long)]
     pub force: bool,
-    /// Keep an existing configuration; a peer without state still uses the invitation. Otherwise, create one without the settings from
+    /// Keep an existing configuration; a peer whose own cluster is empty still follows a new invitation. Otherwise, create one without the settings from
     /// `CLUSTER_…` variables (except the secret), because the peer reads these variables at every start
     #[arg(long, conflicts_with = "force")]
     pub if_missing: bool,
@@ -137,8 +137,21 @@ pub fn run(global: &Global, arguments: Init) -> Outcome {
         let invitation = arguments.join.as_deref().filter(|text| !text.is_empty());
         if !folder.join(FILE_NAME).exists() || !(arguments.if_missing || arguments.found) {
             write_configuration(global, &folder, &arguments)?;
-        } else if invitation.is_some() && !invited::is_member(&folder) {
-            invited::plan_join(&folder, &read_invitation(invitation)?).map_err(failed)?;
+        } else if invitation.is_some() {
+            match read_invitation(invitation) {
+                // A member must start whatever its unit has left over.
+                Err(_) if invited::is_member(&folder) => {
+                    output::note("Warning: the invitation is invalid, and is not used.")
+                }
+                Err(failure) => return Err(failure),
+                Ok(invitation) if arguments.found => invited::remember(&folder, &invitation).map_err(failed)?,
+                Ok(invitation) => match invited::follow(&folder, &invitation) {
+                    Err(error) if invited::is_member(&folder) => {
+                        output::note(format_args!("Warning: the invitation is not used: {error}"))
+                    }
+                    followed => followed.map_err(failed)?,
+                },
+            }
         }
         if !arguments.found {
             return Ok(());
@@ -238,8 +251,9 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
     write_new(folder, keys).map_err(failed)?;
     output::note(format_args!("configuration written to {}.", folder.join(FILE_NAME).display()));
     PlannedJoin::remove(folder).map_err(failed)?;
-    if let Some(invitation) = invitation.filter(|_| !invited::is_member(folder)) {
-        invited::plan_join(folder, &invitation).map_err(failed)?;
+    if let Some(invitation) = &invitation {
+        let apply = if invited::is_member(folder) { invited::follow } else { invited::plan_first_join };
+        apply(folder, invitation).map_err(failed)?;
     }
     // This fails if the configuration refers to a remote source that is not available yet.
     let file = File::load(&Args { folder: Some(folder.to_owned()), ..Args::default() });

@@ -31,17 +31,8 @@ pub fn run(global: &Global, arguments: Join) -> Outcome {
     let path = folder.join(FILE_NAME);
     let members = invited::members(&invitation);
     if path.exists() {
-        let file = File::load(&Args { folder: Some(folder.clone()), ..Args::default() }).map_err(failed)?;
-        if file.secret().map_err(failed)? != invitation.secret {
-            return Err(Failure::local(
-                "joining the cluster",
-                format_args!(
-                    "{} exists and has another cluster secret. If this peer has joined already, start it with `ctl \
-                     daemon`. If it has missed a change of the secret, use `ctl rejoin`. For a second peer, choose another folder with --config",
-                    path.display()
-                ),
-            ));
-        }
+        let load = || File::load(&Args { folder: Some(folder.clone()), ..Args::default() }).map_err(failed);
+        let file = load()?;
         if arguments.machine.witness && !file.bool("cluster.witness").map_err(failed)? {
             return Err(Failure::local(
                 "joining the cluster",
@@ -59,8 +50,17 @@ pub fn run(global: &Global, arguments: Join) -> Outcome {
         if arguments.machine.as_kubo && !as_kubo::is_on(&file) {
             output::note(as_kubo::ONLY_FOR_NEW_PEERS);
         }
-        if !invited::is_member(&folder) {
-            as_owner_of(&folder, || invited::plan_join(&folder, &invitation)).map_err(failed)?;
+        as_owner_of(&folder, || invited::follow(&folder, &invitation)).map_err(failed)?;
+        if load()?.secret().map_err(failed)? != invitation.secret {
+            return Err(Failure::local(
+                "joining the cluster",
+                format_args!(
+                    "{} exists and has another cluster secret. If this peer has joined already, start it with `ctl \
+                     daemon`. If it has missed a change of the secret, use `ctl rejoin`. For a second peer, choose another \
+                     folder with --config",
+                    path.display()
+                ),
+            ));
         }
     } else {
         let origin = Origin::Invitation(invitation);

@@ -5,15 +5,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use pinfold_common::address::{host_port, peer_of};
-use pinfold_common::config::{self as settings, Args, File, Origin};
+use pinfold_common::config::{Args, File};
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
-use pinfold_common::machine::member::{self, PlannedJoin};
-use pinfold_common::machine::{installation, owner};
+use pinfold_common::machine::installation;
+use pinfold_common::machine::member::PlannedJoin;
 use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::security::identity::Identity;
 use pinfold_common::security::invitation::{INVITATION_VARIABLE, Invitation};
-use pinfold_common::security::secret::SECRETS_FILE;
 use pinfold_common::security::tls::{ServiceKind, Tls};
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::consensus::membership_client::MembershipClient;
@@ -23,7 +22,7 @@ use pinfold_proto::consensus::{IdentifyCall, StatusCall, StatusReply, VetCall};
 use super::{config, init, invited};
 use crate::cli::Global;
 use crate::client::{Failure, Outcome};
-use crate::local::{self, Programs};
+use crate::local;
 use crate::output;
 
 /// A member without a leader answers after 15 seconds.
@@ -46,7 +45,7 @@ pub async fn run(global: &Global, arguments: Rejoin) -> Outcome {
     let (folder, force) = config::folder_to_replace(global, arguments.force)?;
     let invitation = init::read_invitation(arguments.invitation.as_deref())?;
     let file = File::load(&Args { folder: Some(folder.clone()), ..Args::default() }).map_err(failed)?;
-    check_invitation(&file, &invitation).map_err(unchanged)?;
+    invited::check_secret(&file, &invitation).map_err(unchanged)?;
 
     let status = own_status(&file).await;
     let cluster = find_cluster(&file, &invitation).await.map_err(unchanged)?;
@@ -71,11 +70,7 @@ pub async fn run(global: &Global, arguments: Rejoin) -> Outcome {
     if let Some(units) = &units {
         units.stop().map_err(unchanged)?;
     }
-    // The plan comes first, so that the peer never lacks both a state and a cluster to join.
-    let planned = PlannedJoin { members: invited::members(&invitation), returns: true, ..PlannedJoin::default() };
-    owner::as_owner_of(&folder, || planned.save_and_keep_content(&folder)).map_err(failed)?;
-    clean_state(&folder).map_err(failed)?;
-    owner::as_owner_of(&folder, || take_over(&folder, &invitation)).map_err(failed)?;
+    invited::switch(&file, &invitation, PlannedJoin { returns: true, ..PlannedJoin::default() }).map_err(failed)?;
 
     let Some(units) = units else {
         return output::print(&format!("The peer joins when you start it: {}\n", installation::start_command(&folder)));
@@ -83,24 +78,6 @@ pub async fn run(global: &Global, arguments: Rejoin) -> Outcome {
     output::note("starting the peer; `systemctl status pinfold` shows what it waits for");
     units.start().map_err(failed)?;
     output::print("The peer has rejoined. `ctl approve` lists the pins that wait for your decision.\n")
-}
-
-fn check_invitation(file: &File, invitation: &Invitation) -> Result<()> {
-    if invitation.replacement.is_some() {
-        return Err(Error::invalid("this invitation is for a new machine; print one without --replace"));
-    }
-    if file.secret().is_ok_and(|secret| secret == invitation.secret) {
-        return Ok(());
-    }
-    if let Origin::Variable(variable) = file.origin("cluster.secret") {
-        return Err(Error::invalid(format!(
-            "the variable {variable} has another secret than the invitation; remove it"
-        )));
-    }
-    if !file.string("source")?.is_empty() {
-        return Err(Error::invalid("the configuration at the URL in `source` has another secret than the invitation"));
-    }
-    Ok(())
 }
 
 /// `None` if the peer does not run.
@@ -147,17 +124,6 @@ async fn ask_member(channels: &Channels, peer: &PeerId, address: &str) -> Result
         None => Ok(Cluster { id, obstacle: reply.obstacle }),
         Some(_) => Err(Error::unavailable("the cluster is electing a leader; try again")),
     }
-}
-
-/// Only consensus-svc may move its files. It fails if the peer runs.
-fn clean_state(folder: &Path) -> Result<()> {
-    let program = Programs::find().path("consensus-svc").map_err(|error| Error::internal(error.to_string()))?;
-    execute(Command::new(program).args(["state", "clean", "--force", "--config"]).arg(folder))
-}
-
-fn take_over(folder: &Path, invitation: &Invitation) -> Result<()> {
-    member::remove(folder, SECRETS_FILE)?;
-    settings::update(folder, invited::settings(invitation))
 }
 
 /// The units of systemd that run the installed peer.

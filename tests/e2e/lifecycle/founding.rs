@@ -1,6 +1,8 @@
 //! No peer creates a cluster by accident.
 
-use super::{Machine, copy_folder, ctl, ctl_prints, start, upload_to, wait_for_text, wait_until_ready};
+use crate::daemon::stop;
+
+use super::{Machine, copy_folder, ctl, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_ready};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_option_that_should_name_a_cluster_is_an_error_and_an_empty_variable_is_unset() {
@@ -34,4 +36,29 @@ async fn a_used_disk_founds_a_cluster_only_on_request_and_its_pins_are_named_as_
     ctl_prints(&new.folder, &["init", "--found"]).await;
     wait_until_ready(&new.folder).await;
     wait_for_text(&new.folder, &["approve"], "belong to another cluster").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_follows_an_invitation_only_if_its_own_cluster_is_empty() {
+    let cluster = start(3).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+    let [used, empty] = [Machine::init(&[]).await, Machine::init(&[]).await];
+    for machine in [&used, &empty] {
+        let running = machine.start();
+        wait_until_ready(&machine.folder).await;
+        if machine.folder == used.folder {
+            let cid = pinfold_tests::content::absent_cid(1).to_string();
+            ctl_prints(&machine.folder, &["pin", "add", "--no-status", &cid]).await;
+        }
+        stop(running).await;
+    }
+    let unit = ["init", "--if-missing", "--join", &invitation];
+
+    assert!(ctl_prints(&used.folder, &unit).await.contains("does not use the invitation"));
+    assert!(ctl_prints(&empty.folder, &unit).await.contains("follows the invitation"));
+
+    let _running = empty.start();
+    wait_for_text(&cluster.peer(0).folder, &["peers", "ls"], &format!("{} | peer2", empty.id())).await;
 }
