@@ -2,7 +2,11 @@
 //! content, so that a pin without copies can later be reported as lost. It also removes requests that were only waiting for
 //! their successors, and adds the users of pin objects to the pins of earlier releases.
 //!
-//! The leader reads the whole pinset in rounds, so a new leader needs nothing from the old one.
+//! The leader keeps an index of these unfinished pins. A new leader builds it from the pinset, and needs nothing from the
+//! old one.
+
+mod index;
+mod schedule;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,45 +22,37 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
-use tokio::time::{Instant, sleep};
 
+use self::schedule::Schedule;
 use crate::cluster::{Cluster, unreadable};
 use crate::coordinator::Draft;
 use crate::coordinator::proposal::{self, Proposal};
 use crate::copies::{self, Awaited, is_holder};
 use crate::holdings::{self, Extent};
+use crate::object_users;
 use crate::pinset::PeerTable;
 use crate::pinset::owners::{self, Successor};
 use crate::repin::plan::Holders;
 use crate::store::Facts;
 use crate::successions::successors;
-use crate::{changes, object_users};
 
 /// Number of pins read at once.
 const PAGE: usize = 500;
-/// Minimum pause between two rounds.
-const MIN_PAUSE: Duration = Duration::from_secs(1);
-/// The pause between two rounds is at least this many times as long as reading the pinset took.
-const ROUND_PAUSE_FACTOR: u32 = 50;
-/// After each page, pause for this many times its duration, so that client requests are not delayed.
-const PAGE_PAUSE_FACTOR: u32 = 3;
-const MAX_PAGE_PAUSE: Duration = Duration::from_secs(1);
+/// Pause between two rounds.
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs until `shutdown`.
 pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
     let work = async {
-        // The log index of the last round that left nothing to do.
-        let mut settled_index = None;
-        let mut pause = MIN_PAUSE;
+        let mut schedule: Option<Schedule> = None;
         loop {
-            doze(pause).await;
-            let facts = cluster.state.facts();
-            let index = cluster.state.applied_index();
-            let Some(term) = cluster.leading_term() else { continue };
-            if settled_index == Some(index) {
-                continue;
-            }
+            doze(PAUSE).await;
+            let term = cluster.leading_term();
+            schedule.take_if(|schedule| Some(schedule.term) != term);
+            let Some(term) = term else { continue };
+            let schedule = schedule.get_or_insert_with(|| Schedule::new(&cluster, term));
 
+            let facts = cluster.state.facts();
             let mut round = Round {
                 cluster: &cluster,
                 term,
@@ -64,15 +60,10 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
                 peers: &facts.peers,
                 holders: Holders::new(&facts.peers, &Default::default()),
                 silent: HashSet::new(),
-                has_work: false,
-                reading: Duration::ZERO,
             };
-            match round.run().await {
-                Ok(()) if round.has_work => settled_index = None,
-                Ok(()) => settled_index = Some(index),
-                Err(error) => tracing::debug!(%error, "cannot check which pins are complete; retrying"),
+            if let Err(error) = schedule.run(&mut round).await {
+                tracing::debug!(%error, "cannot check which pins are complete; retrying");
             }
-            pause = MIN_PAUSE.max(round.reading * ROUND_PAUSE_FACTOR);
         }
     };
     shutdown.race(work).await;
@@ -96,39 +87,19 @@ struct Round<'a> {
     holders: Holders,
     /// Peers whose connectors did not answer. They are not asked again in this round.
     silent: HashSet<PeerBytes>,
-    /// Whether a pin was waiting for content.
-    has_work: bool,
-    /// Time spent reading the pinset.
-    reading: Duration,
 }
 
 impl Round<'_> {
-    async fn run(&mut self) -> Result<()> {
-        let mut next = Some(Vec::new());
-        while let Some(after) = next
-            && self.cluster.leading_term() == Some(self.term)
-        {
-            let started = Instant::now();
-            let chunk = self.cluster.state.list(&after, PAGE, &[]).await.map_err(unreadable)?;
-            let pins = changes::decode(&chunk).map_err(unreadable)?;
-            self.reading += started.elapsed();
-
-            let unmarked = pins.iter().filter(|pin| needs_mark(pin)).collect();
-            self.mark_stored(unmarked).await?;
-            self.mark_roots(&pins).await?;
-            self.attribute_objects(&pins).await?;
-            let predecessors = pins.into_iter().filter(|pin| successors(pin).next().is_some()).collect();
-            self.end_predecessors(predecessors).await?;
-
-            next = chunk.next;
-            sleep((started.elapsed() * PAGE_PAUSE_FACTOR).min(MAX_PAGE_PAUSE)).await;
-        }
-        Ok(())
+    /// Does what can be done now for a page of unfinished pins.
+    async fn finish(&mut self, pins: Vec<types::Pin>) -> Result<()> {
+        self.mark_stored(pins.iter().filter(|pin| needs_mark(pin)).collect()).await?;
+        self.mark_roots(&pins).await?;
+        self.attribute_objects(&pins).await?;
+        self.end_predecessors(pins.into_iter().filter(|pin| successors(pin).next().is_some()).collect()).await
     }
 
     /// Records which of these pins have a complete copy, and their sizes.
     async fn mark_stored(&mut self, pins: Vec<&types::Pin>) -> Result<()> {
-        self.has_work |= !pins.is_empty();
         let sizes = self.ask_for_sizes(&pins, Extent::Whole).await;
         self.propose_marks(pins.into_iter().zip(sizes).filter_map(|(pin, size)| mark(pin, size)).collect()).await
     }
@@ -136,7 +107,6 @@ impl Round<'_> {
     /// Records the sizes of the root blocks that direct requests are charged with.
     async fn mark_roots(&mut self, pins: &[types::Pin]) -> Result<()> {
         let pins: Vec<&types::Pin> = pins.iter().filter(|pin| needs_root_size(pin)).collect();
-        self.has_work |= !pins.is_empty();
         let sizes = self.ask_for_sizes(&pins, Extent::Root).await;
         self.propose_marks(pins.into_iter().zip(sizes).filter_map(|(pin, size)| root_mark(pin, size)).collect()).await
     }
@@ -200,7 +170,6 @@ impl Round<'_> {
         if pins.is_empty() {
             return Ok(());
         }
-        self.has_work = true;
         pins.iter().for_each(|pin| self.cluster.successions.note_all(pin));
         let states = self.successor_states(&pins).await?;
 
@@ -255,6 +224,10 @@ impl Waiter {
         let is_removed = self.needs_own_request && Requests::without_labels(pin).shown_to(&self.user).is_none();
         (!is_removed).then(|| Awaited::by(&self.user, pin))
     }
+}
+
+fn is_unfinished(pin: &types::Pin) -> bool {
+    needs_mark(pin) || needs_root_size(pin) || owners::has_unattributed_objects(pin) || successors(pin).next().is_some()
 }
 
 /// Pins without blocks have a known size, and cannot be lost.
