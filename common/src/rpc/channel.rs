@@ -235,6 +235,9 @@ impl Target {
         let name = server_name(self.service, &self.peer)?;
         let connected = async {
             line::tune(&tcp)?;
+            if self.service == ServiceKind::Consensus {
+                line::end_after_timeout(&tcp);
+            }
             TlsConnector::from(tls.client()).connect(name, tcp).await
         };
         let stream = connected.await.map_err(|error| self.explain(&error))?;

@@ -33,6 +33,14 @@ pub fn ping_deadline() -> Duration {
     timeout().saturating_mul(3)
 }
 
+/// Ends a connection whose data has not arrived within [`timeout`], so that a new one is made. After a longer outage, the
+/// old one would stay silent until TCP's next retransmission. This suits calls that have failed by then anyway.
+pub(crate) fn end_after_timeout(tcp: &TcpStream) {
+    // Some sandboxes lack this option.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(timeout()));
+}
+
 pub(crate) fn tune(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     // Some sandboxes lack this option, and everything works without it.
