@@ -47,6 +47,12 @@ pub async fn is_here(config: &Config, channels: &Channels, member: &KnownPeer, r
                 return Ok(false);
             }
         }
+        // The peer may have died between finishing a copy and the leader's record of that.
+        for cid in reply.unconfirmed_cids {
+            if found == 0 && first_missing(config, channels, vec![cid], PinMode::Direct).await?.is_none() {
+                found += 1;
+            }
+        }
         if reply.next.is_empty() {
             return Ok(found > 0);
         }

@@ -42,7 +42,7 @@ pub async fn count(cluster: &Cluster, peer_id: &PeerBytes) -> Result<Outage> {
     Ok(loss.outage)
 }
 
-/// Lists the pins after a CID, in CID order. Leaves out pins that were never fetched, because no disk has their content.
+/// Lists the pins after a CID, in CID order.
 pub async fn list(cluster: &Cluster, peer_id: &PeerBytes, after: Vec<u8>) -> Result<OnlyCopiesReply> {
     let loss = Loss::of(cluster, peer_id).await?;
     if loss.outage.unreadable_pins == 0 {
@@ -55,18 +55,22 @@ pub async fn list(cluster: &Cluster, peer_id: &PeerBytes, after: Vec<u8>) -> Res
         let mut pins = Vec::new();
         for bytes in chunk.pins {
             let pin = Pin::decode(bytes).map_err(|error| Error::internal(format!("list the only copies: {error}")))?;
-            if pin.stored && loss.includes(&pin) {
+            if loss.includes(&pin) {
                 pins.push(pin);
             }
         }
         let held = loss.held_by_former_holders(cluster, &pins).await;
         for pin in pins.into_iter().filter(|pin| !held.contains(pin.cid())) {
-            let list = if is_direct(pin.max_depth) { &mut reply.direct_cids } else { &mut reply.cids };
+            let list = match (pin.stored, is_direct(pin.max_depth)) {
+                (false, _) => &mut reply.unconfirmed_cids,
+                (true, true) => &mut reply.direct_cids,
+                (true, false) => &mut reply.cids,
+            };
             list.push(pin.cid);
         }
         reply.next = chunk.next.unwrap_or_default();
         if reply.next.is_empty()
-            || reply.cids.len() + reply.direct_cids.len() >= REPLY_CIDS
+            || reply.cids.len() + reply.direct_cids.len() + reply.unconfirmed_cids.len() >= REPLY_CIDS
             || Instant::now() >= deadline
         {
             return Ok(reply);

@@ -144,6 +144,30 @@ async fn an_older_copy_of_the_disk_does_not_pass_for_the_disk_with_the_only_copi
     wait_for_text(&new.folder, &["health", "ready"], "the only copy of 2 pins").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_passes_whose_only_copy_was_not_yet_recorded_as_complete() {
+    let cluster = start(3).await;
+    let first = &cluster.peer(0).folder;
+    let cid = upload_to(&cluster, &[2], 1).await;
+    cluster.peer(2).stop().await;
+    let disk = Machine::new();
+    copy_folder(&cluster.peer(2).folder.join("ipfs"), &disk.folder);
+    cluster.peer(2).resume().await;
+    wait_until_ready(&cluster.peer(2).folder).await;
+    // The new pin of this CID never gets its content.
+    ctl_prints(first, &["pin", "rm", "--purge", "--wait", &cid]).await;
+    ctl_prints(&cluster.peer(2).folder, &["ipfs", "gc", "--local"]).await;
+    ctl_prints(first, &["pin", "add", "--no-status", "-r", "1", "--allocations", "peer2", &cid]).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+    let new = Machine::init(&["--join", &invitation, "--data", disk.folder.to_str().unwrap()]).await;
+    let _running = new.start();
+
+    wait_until_pinned(&cluster, &cid, &new.id()).await;
+}
+
 /// Leaves a direct pin of a piece on the third peer.
 async fn pin_directly_on_third_peer(cluster: &TestCluster, piece: u64) {
     let first = &cluster.peer(0).folder;
