@@ -11,8 +11,8 @@ use pinfold_common::model::peerset::{PeerInfo, PeerState, PeersHandle};
 use pinfold_common::rpc::channel::{Channels, call, traced};
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Cid, Error, Result};
-use pinfold_proto::connector::ProvidesCall;
 use pinfold_proto::connector::holdings_client::HoldingsClient;
+use pinfold_proto::connector::{KeepersCall, ProvidesCall};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -54,6 +54,20 @@ impl Holders {
             stream::iter(requests).buffer_unordered(PARALLEL_REQUESTS).collect().await;
         let report = |error: Error| tracing::debug!(%error, "a peer did not return the address of its gateway");
         answers.into_iter().filter_map(|answer| answer.map_err(report).ok()).collect()
+    }
+
+    /// Whether a pin on a peer that answers needs this block. Only embedded nodes can tell.
+    pub async fn is_part_of_pin(&self, cid: &Cid) -> bool {
+        let Ok(Ok(_turn)) = timeout(TURN_DEADLINE, self.turns.acquire()).await else { return false };
+        let ask = |peer: &PeerInfo| {
+            let channel = self.channels.to(ServiceKind::Connector, &peer.peer_id, &peer.addresses.connector);
+            let request = traced(KeepersCall { cid: cid.to_bytes(), user: None });
+            async move { call("ask what needs a block", PEER_DEADLINE, HoldingsClient::new(channel).keepers(request)).await }
+        };
+        let view = self.peers.current();
+        let requests: Vec<_> = view.peerset.storing().filter(|peer| peer.state != PeerState::Away).map(ask).collect();
+        let answers = stream::iter(requests).buffer_unordered(PARALLEL_REQUESTS);
+        answers.any(|answer| std::future::ready(answer.is_ok_and(|reply| !reply.pins.is_empty()))).await
     }
 
     async fn ask_one(&self, peer: &PeerInfo, own_host: &str, cid: Option<&Cid>) -> Result<Neighbour> {

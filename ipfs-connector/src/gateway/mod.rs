@@ -170,7 +170,7 @@ impl ipfs_gateway::Node for ClusterNode {
     }
 
     async fn standing(&self, root: &Cid) -> Result<Standing> {
-        self.pinset.standing(root).await
+        self.pinset.standing(root, &self.holders).await
     }
 
     async fn neighbours(&self, cid: Option<&Cid>) -> Vec<Neighbour> {

@@ -18,6 +18,8 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
+use super::Holders;
+
 /// Timeout for a turn, and for each request.
 const DEADLINE: Duration = Duration::from_secs(2);
 /// Maximum number of look-ups at the same time, so that strangers cannot flood consensus-svc.
@@ -42,8 +44,16 @@ impl Pinset {
         }
     }
 
+    /// Content within a pin counts as pinned.
+    pub async fn standing(&self, root: &Cid, holders: &Holders) -> Result<Standing> {
+        match self.listed(root).await? {
+            Standing::Unknown if holders.is_part_of_pin(root).await => Ok(Standing::Pinned),
+            standing => Ok(standing),
+        }
+    }
+
     /// A pin under the other version of the CID counts too, because subdomains always have version 1.
-    pub async fn standing(&self, root: &Cid) -> Result<Standing> {
+    async fn listed(&self, root: &Cid) -> Result<Standing> {
         let turn = timeout(DEADLINE, self.turns.acquire()).await;
         let Ok(Ok(_turn)) = turn else { return Err(Error::unavailable("too many look-ups in the pinset")) };
         let mut pins = PinsClient::new(self.consensus.clone());

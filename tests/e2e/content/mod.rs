@@ -5,6 +5,7 @@ mod disks;
 mod failing_disks;
 mod fetching;
 mod moves;
+mod out_of_reach;
 mod removals;
 mod scrubbing;
 mod undo;

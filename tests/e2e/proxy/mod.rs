@@ -2,7 +2,7 @@
 //! `kubo-rpc-client`.
 
 mod applications;
-mod as_kubo;
+pub mod as_kubo;
 mod differential;
 mod namesakes;
 mod unpinned;
