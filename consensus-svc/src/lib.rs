@@ -63,7 +63,6 @@ pub mod contacts;
 mod content_backups;
 pub mod coordinator;
 mod copies;
-mod credits;
 pub mod error;
 pub mod expiry;
 pub mod grpc;
@@ -86,7 +85,6 @@ pub mod startup;
 pub mod state_backup;
 pub mod state_folder;
 pub mod store;
-mod successions;
 pub mod survival;
 
 use std::sync::Arc;

@@ -1,9 +1,11 @@
 //! The data that all parts of this service share: the replicated state, the Raft node, the connections to other peers,
 //! and the current leader.
 
+pub mod credits;
 mod forwarding;
 mod leader;
 mod leader_calls;
+pub mod successions;
 mod whole_requests;
 
 use std::sync::Arc;
@@ -19,10 +21,10 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 pub use whole_requests::whole;
 
+use self::successions::Successions;
 use crate::config::Config;
 use crate::raft::Node;
 use crate::store::{self, State};
-use crate::successions::Successions;
 
 /// This peer's view of its cluster.
 pub struct Cluster {
@@ -38,7 +40,7 @@ pub struct Cluster {
     pub successions: Successions,
     /// Locked while the leader admits what counts against a quota, so that each decision sees the earlier ones.
     pub quota_turn: tokio::sync::Mutex<()>,
-    pub credits: crate::credits::Credits,
+    pub credits: crate::cluster::credits::Credits,
 }
 
 impl Cluster {

@@ -24,6 +24,7 @@ use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 
 use self::schedule::Schedule;
+use crate::cluster::successions::successors;
 use crate::cluster::{Cluster, unreadable};
 use crate::coordinator::Draft;
 use crate::coordinator::proposal::{self, Proposal};
@@ -34,7 +35,6 @@ use crate::pinset::PeerTable;
 use crate::pinset::owners::{self, Successor};
 use crate::repin::plan::Holders;
 use crate::store::Facts;
-use crate::successions::successors;
 
 /// Number of pins read at once.
 const PAGE: usize = 500;

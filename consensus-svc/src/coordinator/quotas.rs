@@ -9,7 +9,7 @@ use pinfold_proto::storage::Tally;
 use pinfold_proto::types::{Accounts, Pin, Upload};
 
 use super::draft::Draft;
-use crate::credits::Credits;
+use crate::cluster::credits::Credits;
 use crate::pinset::names::{Names, size_limit};
 use crate::pinset::tally::{Sign, Subject, Tallies, charged_bytes, charges, combine};
 use crate::space::charges::Books;

@@ -15,8 +15,8 @@ use pinfold_common::{Code, Error, Result};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{Accounts, Name, Reservation};
 
+use crate::cluster::credits::Credits;
 use crate::cluster::{Cluster, unreadable};
-use crate::credits::Credits;
 use crate::pinset::reservations::{self, Reservations};
 use crate::pinset::tally::{Subject, Tallies, charged_bytes, charges, counted_copies};
 use crate::pinset::unpinned::Sums;

@@ -15,8 +15,8 @@ use pinfold_proto::monitor;
 use pinfold_proto::types::Reservation;
 use tokio::time::{Instant, timeout_at};
 
+use crate::cluster::credits::Credit;
 use crate::cluster::{Cluster, unreadable};
-use crate::credits::Credit;
 use crate::holdings;
 
 /// Maximum time of a search for which a request waits.
