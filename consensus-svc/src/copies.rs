@@ -9,7 +9,7 @@ use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::Pin;
 
 use crate::cluster::Cluster;
-use crate::holdings::{self, Extent, Proof};
+use crate::cluster::holdings::{self, Extent, Proof};
 use crate::pinset::PeerTable;
 use crate::repin::plan::{Holders, factors};
 

@@ -54,7 +54,6 @@
 
 pub mod accounts;
 pub mod allocation;
-pub mod changes;
 pub mod clocks;
 pub mod cluster;
 mod completion;
@@ -66,7 +65,6 @@ mod copies;
 pub mod error;
 pub mod expiry;
 pub mod grpc;
-pub mod holdings;
 pub mod log_levels;
 pub mod membership;
 mod metric_help;

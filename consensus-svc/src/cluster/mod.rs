@@ -1,8 +1,10 @@
 //! The data that all parts of this service share: the replicated state, the Raft node, the connections to other peers,
 //! and the current leader.
 
+pub mod changes;
 pub mod credits;
 mod forwarding;
+pub mod holdings;
 mod leader;
 mod leader_calls;
 pub mod successions;

@@ -24,12 +24,12 @@ use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 
 use self::schedule::Schedule;
+use crate::cluster::holdings::{self, Extent};
 use crate::cluster::successions::successors;
 use crate::cluster::{Cluster, unreadable};
 use crate::coordinator::Draft;
 use crate::coordinator::proposal::{self, Proposal};
 use crate::copies::{self, Awaited, is_holder};
-use crate::holdings::{self, Extent};
 use crate::object_users;
 use crate::pinset::PeerTable;
 use crate::pinset::owners::{self, Successor};

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::index::Index;
 use super::{PAGE, Round, is_unfinished};
-use crate::changes;
+use crate::cluster::changes;
 use crate::cluster::{Cluster, unreadable};
 use crate::pinset::Change;
 

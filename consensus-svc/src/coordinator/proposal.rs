@@ -19,7 +19,7 @@ use super::Work;
 use super::draft::Draft;
 use super::quotas::{self, Ledger};
 use super::rules::{self, RuleContext};
-use crate::changes;
+use crate::cluster::changes;
 use crate::pinset::owners;
 use crate::space::limits::{self, Freed};
 use crate::store::{Facts, ObjectUsers};

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::{Services, pin_many_reply};
-use crate::changes;
+use crate::cluster::changes;
 use crate::cluster::{Cluster, Origin, unreadable};
 use crate::coordinator::single;
 use crate::raft::Following;

@@ -14,8 +14,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::Services;
-use crate::changes;
 use crate::cluster::Origin;
+use crate::cluster::changes;
 use crate::error;
 use crate::state_backup::{self, Keys};
 use crate::store::{self, Reading};

@@ -11,9 +11,9 @@ use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types;
 
 use super::Membership;
-use crate::changes;
+use crate::cluster::changes;
+use crate::cluster::holdings::{self, Proof};
 use crate::cluster::{Cluster, unreadable};
-use crate::holdings::{self, Proof};
 use crate::pinset::PeerTable;
 use crate::repin::plan::factors;
 use crate::repin::plan::settle::has_nothing;

@@ -9,7 +9,7 @@ use pinfold_common::machine::partial_file::PartialFile;
 use pinfold_common::model::phrases::count;
 
 use super::{ExportArgs, io_failed};
-use crate::changes;
+use crate::cluster::changes;
 use crate::error::Result;
 use crate::state_folder::StateFolder;
 use crate::store::OfflineState;

@@ -9,7 +9,7 @@ use pinfold_common::size::number_text;
 
 use super::RecoverArgs;
 use super::import::new_cluster;
-use crate::changes;
+use crate::cluster::changes;
 use crate::config::Config;
 use crate::error::Result;
 use crate::membership::{SecretChange, invitations};

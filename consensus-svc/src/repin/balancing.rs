@@ -21,7 +21,7 @@ use super::plan::sites::Sites;
 use super::plan::versions::{Group, Versions};
 use super::plan::{Holders, REBALANCE, moves};
 use super::walk::PAGE;
-use crate::changes;
+use crate::cluster::changes;
 use crate::cluster::unreadable;
 use crate::pinset::tally::Subject;
 use crate::store::Facts;

@@ -20,7 +20,7 @@ use super::plan::moves::{self, Need};
 use super::plan::progress::{self, Advance, Backlog};
 use super::plan::{Holders, factors};
 use super::walk::{PAGE, PinWalk, Relation};
-use crate::holdings;
+use crate::cluster::holdings;
 use crate::pinset::PeerTable;
 use crate::store::Result;
 

@@ -49,8 +49,8 @@ use self::plan::spread::Spread;
 use self::plan::{BYTES_PER_SECOND, Holders};
 use self::status::{Incoming, Status};
 use crate::allocation::Allocator;
-use crate::changes::group_by_size;
 use crate::cluster::Cluster;
+use crate::cluster::changes::group_by_size;
 use crate::pinset::{ItemOutcome, Outcome, PeerTable};
 use crate::raft::ProposeError;
 

@@ -27,7 +27,7 @@ use super::plan::settle::{self, HolderChange};
 use super::plan::sites::Sites;
 use super::status::Incoming;
 use super::walk::{PinWalk, Relation};
-use crate::holdings::{self, Proof};
+use crate::cluster::holdings::{self, Proof};
 use crate::pinset::PeerTable;
 use crate::store;
 

@@ -30,8 +30,8 @@ use pinfold_proto::types::{Outage, Peer, Placed, SurvivalCall, SurvivalReply};
 use tokio::time::{Instant, timeout};
 
 use self::outages::{IncompletePin, MAX_NAMED, Member, Situation};
+use crate::cluster::holdings;
 use crate::cluster::{Cluster, unreadable};
-use crate::holdings;
 use crate::pinset::census::Census;
 use crate::pinset::{PeerTable, machine_of};
 use crate::repin::plan::sites::Sites;

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use super::outages::{IncompletePin, Member, Situation};
 use super::{PAGE, ask_members, census, incomplete_pins, without};
+use crate::cluster::holdings::{self, Proof};
 use crate::cluster::{Cluster, unreadable};
-use crate::holdings::{self, Proof};
 
 /// A reply ends after this time, or when it has this number of CIDs.
 const REPLY_TIME: Duration = Duration::from_secs(3);

@@ -16,8 +16,8 @@ use pinfold_proto::types::Reservation;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::credits::Credit;
+use crate::cluster::holdings;
 use crate::cluster::{Cluster, unreadable};
-use crate::holdings;
 
 /// Maximum time of a search for which a request waits.
 pub const SEARCH_TIME: Duration = Duration::from_secs(4);

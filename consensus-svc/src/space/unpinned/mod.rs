@@ -30,7 +30,7 @@ use tokio::time::Instant;
 pub use self::covering::{SEARCH_TIME, prefer_keepers};
 use super::charges::{Books, freed};
 use crate::allocation::Allocator;
-use crate::changes::group_by_size;
+use crate::cluster::changes::group_by_size;
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::pinset::unpinned::removed_accounts;
 use crate::pinset::versions;
