@@ -69,7 +69,6 @@ pub mod log_levels;
 pub mod membership;
 mod metric_help;
 mod names;
-mod object_users;
 pub mod offline;
 pub mod pinset;
 mod program;

@@ -27,7 +27,7 @@ use super::rules::{self, RuleContext};
 use super::{Draft, Job, Work, propose};
 use crate::allocation::{Allocator, shortage};
 use crate::cluster::{Cluster, unreadable};
-use crate::object_users;
+use crate::coordinator::object_users;
 use crate::pinset::{self, owners};
 use crate::space::charges::Books;
 use crate::space::{limits, unpinned};

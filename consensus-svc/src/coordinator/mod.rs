@@ -18,6 +18,7 @@ mod draft;
 mod forward;
 mod holders;
 mod job;
+pub mod object_users;
 mod pending;
 pub mod proposal;
 mod propose;
