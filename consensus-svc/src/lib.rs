@@ -76,7 +76,6 @@ pub mod raft;
 pub mod repair;
 pub mod repin;
 pub mod scrub;
-mod share;
 mod space;
 pub mod startup;
 pub mod state_backup;

@@ -9,7 +9,7 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::types::{AccessChange, Accounts, EndedSession, Role, Token, User};
 
-use crate::share;
+use crate::pinset::share;
 
 /// These limits ensure that all users, tokens and ended sessions together fit in one log entry.
 const MAX_USERS: usize = 1000;

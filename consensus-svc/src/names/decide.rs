@@ -16,7 +16,7 @@ use super::records::{self, next_sequence};
 use super::settings::{self, MAX_VERSIONS};
 use crate::pinset::names::Names;
 use crate::pinset::owners::{name_of, restricted_user};
-use crate::share;
+use crate::pinset::share;
 
 const MAX_NAMES: usize = 1000;
 const MAX_PROBLEM_BYTES: usize = 300;

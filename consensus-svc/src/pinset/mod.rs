@@ -16,6 +16,7 @@ pub mod owners;
 mod peers;
 pub mod removals;
 pub mod reservations;
+pub mod share;
 pub mod tally;
 #[cfg(test)]
 mod tests;

@@ -13,8 +13,8 @@ use pinfold_proto::types::{Reservation, ReservedAttempt};
 
 use super::charges::Charge;
 use crate::pinset::reservations::Reservations;
+use crate::pinset::share;
 use crate::pinset::tally::counted_copies;
-use crate::share;
 use crate::space::limits::cancelled_upload;
 
 /// How long an upload can be continued.
