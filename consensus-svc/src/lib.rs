@@ -58,7 +58,6 @@ pub mod clocks;
 pub mod cluster;
 mod completion;
 pub mod config;
-pub mod contacts;
 mod content_backups;
 pub mod coordinator;
 mod copies;
@@ -475,7 +474,7 @@ async fn serve_member(
     tasks.spawn(essential("cluster secret", secret.run(stop()), stop()));
     tasks.spawn(essential("invitations", membership::invitations::end_obsolete(membership.clone(), stop()), stop()));
     tasks.spawn(essential("removals", membership::finish_removals(membership.clone(), stop()), stop()));
-    tasks.spawn(essential("contact reports", contacts::report(cluster.clone(), repin.clone(), stop()), stop()));
+    tasks.spawn(essential("contact reports", repin::contacts::report(cluster.clone(), repin.clone(), stop()), stop()));
     tasks.spawn(essential("expiry", expiry::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("completion", completion::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("names", names.run(stop()), stop()));

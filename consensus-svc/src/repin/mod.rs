@@ -11,6 +11,7 @@
 //! docs/reference/cluster.md.
 
 mod balancing;
+pub mod contacts;
 pub mod control;
 pub mod counts;
 mod inheriting;
