@@ -62,7 +62,6 @@ mod content_backups;
 pub mod coordinator;
 mod copies;
 pub mod error;
-pub mod expiry;
 pub mod grpc;
 pub mod log_levels;
 pub mod membership;
@@ -475,7 +474,7 @@ async fn serve_member(
     tasks.spawn(essential("invitations", membership::invitations::end_obsolete(membership.clone(), stop()), stop()));
     tasks.spawn(essential("removals", membership::finish_removals(membership.clone(), stop()), stop()));
     tasks.spawn(essential("contact reports", repin::contacts::report(cluster.clone(), repin.clone(), stop()), stop()));
-    tasks.spawn(essential("expiry", expiry::run(cluster.clone(), stop()), stop()));
+    tasks.spawn(essential("expiry", completion::expiry::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("completion", completion::run(cluster.clone(), stop()), stop()));
     tasks.spawn(essential("names", names.run(stop()), stop()));
     tasks.spawn(essential("usage records", space::run(cluster.clone(), stop()), stop()));

@@ -5,6 +5,7 @@
 //! The leader keeps an index of these unfinished pins. A new leader builds it from the pinset, and needs nothing from the
 //! old one.
 
+pub mod expiry;
 mod index;
 mod schedule;
 
