@@ -62,6 +62,7 @@ mod content_backups;
 pub mod coordinator;
 mod copies;
 pub mod error;
+pub mod folder;
 pub mod grpc;
 pub mod log_levels;
 pub mod membership;
@@ -71,13 +72,8 @@ pub mod offline;
 pub mod pinset;
 mod program;
 pub mod raft;
-pub mod repair;
 pub mod repin;
-pub mod scrub;
 mod space;
-pub mod startup;
-pub mod state_backup;
-pub mod state_folder;
 pub mod store;
 pub mod survival;
 
@@ -107,12 +103,12 @@ use crate::cluster::{Cluster, Leadership};
 use crate::config::Config;
 use crate::coordinator::Coordinator;
 use crate::error::{Error, Result};
+use crate::folder::startup::StartPlan;
+use crate::folder::state_folder::{Replacement, StateFolder};
 use crate::log_levels::LogLevels;
 use crate::membership::{Expulsion, Joined, Membership, Relocation, SecretRotation, Way};
 use crate::raft::{Links, Node};
 use crate::repin::Repin;
-use crate::startup::StartPlan;
-use crate::state_folder::{Replacement, StateFolder};
 use crate::store::{State, Stores};
 
 /// Maximum time to wait for all tasks during shutdown. The servers have shorter deadlines of their own.
@@ -158,7 +154,7 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
                 Some(Joined::Removed(reason)) => {
                     stores.close().await;
                     drop(folder);
-                    return Err(state_folder::removed(&set_aside(&config, &old, &reason)?, &config.folder));
+                    return Err(folder::state_folder::removed(&set_aside(&config, &old, &reason)?, &config.folder));
                 }
                 None => {
                     stores.close().await;
@@ -184,7 +180,7 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
             }
             Ended::Removed(reason) => {
                 drop(folder);
-                return Err(state_folder::removed(&set_aside(&config, &member, &reason)?, &config.folder));
+                return Err(folder::state_folder::removed(&set_aside(&config, &member, &reason)?, &config.folder));
             }
             Ended::Clone(original) => return Err(Error::Refused(membership::clone_text(&config, &original))),
             Ended::Moved(Relocation { ip, found }) => {
@@ -223,17 +219,17 @@ async fn prepare_start(config: &mut Config, member: Member, stores: &Stores, cha
     }
     // A machine that starts before its network returns to the earlier address.
     let guessed_address = chosen.or(member.guessed_address);
-    startup::count_start(config, Member { guessed_address, ..member }, stores).await
+    folder::startup::count_start(config, Member { guessed_address, ..member }, stores).await
 }
 
 /// Locks the state folder, opens the stores and decides how to start.
 async fn open(config: &Config) -> Result<(StateFolder, Stores, StartPlan)> {
-    state_folder::finish_replacement(&config.raft_folder, &config.folder, config.backups_rotate)?;
+    folder::state_folder::finish_replacement(&config.raft_folder, &config.folder, config.backups_rotate)?;
     let folder = StateFolder::lock(&config.raft_folder)?;
     let found = folder.examine(&config.folder)?;
     match Stores::is_of_older_format(folder.path()).await {
         Ok(true) => {
-            let kept = state_folder::copy_aside(&config.raft_folder, &config.folder, config.backups_rotate)?;
+            let kept = folder::state_folder::copy_aside(&config.raft_folder, &config.folder, config.backups_rotate)?;
             tracing::warn!(copy = %kept.display(), "migrating data of an older format; a copy is kept");
         }
         Err(error @ store::Error::InUse(_)) => return Err(error.into()),
@@ -241,9 +237,10 @@ async fn open(config: &Config) -> Result<(StateFolder, Stores, StartPlan)> {
         // reported.
         Ok(false) | Err(_) => {}
     }
-    let stores =
-        repair::open(config, folder.path()).await.map_err(|error| state_backup::explain_downgrade(config, error))?;
-    match startup::plan(config, found, &stores) {
+    let stores = folder::repair::open(config, folder.path())
+        .await
+        .map_err(|error| folder::state_backup::explain_downgrade(config, error))?;
+    match folder::startup::plan(config, found, &stores) {
         Ok(plan) => Ok((folder, stores, plan)),
         Err(error) => {
             stores.close().await;
@@ -287,8 +284,8 @@ fn listener_error(error: std::io::Error) -> pinfold_common::Error {
 /// prevents the next start, even if this process stops before the state is moved.
 fn set_aside(config: &Config, member: &Member, reason: &str) -> Result<RemovedMarker> {
     tracing::warn!(reason, "this peer is no longer a member: moving its state aside and stopping");
-    let marker = startup::mark_removed(config, member, reason)?;
-    state_folder::set_aside(&config.raft_folder, &config.folder, config.backups_rotate)?;
+    let marker = folder::startup::mark_removed(config, member, reason)?;
+    folder::state_folder::set_aside(&config.raft_folder, &config.folder, config.backups_rotate)?;
     Ok(marker)
 }
 
@@ -484,8 +481,8 @@ async fn serve_member(
     tasks.spawn(essential("allocation prefetcher", allocator.prefetch(stop()), stop()));
     tasks.spawn(essential("re-pinning", repin::run(repin.clone(), stop()), stop()));
     tasks.spawn(finite("administrator reset", accounts::carry_out_reset(cluster.clone(), stop()), stop()));
-    tasks.spawn(finite("backups", state_backup::run(cluster.clone(), backups, stop()), stop()));
-    tasks.spawn(finite("state verification", scrub::run(cluster.clone(), state_check, stop()), stop()));
+    tasks.spawn(finite("backups", folder::state_backup::run(cluster.clone(), backups, stop()), stop()));
+    tasks.spawn(finite("state verification", folder::scrub::run(cluster.clone(), state_check, stop()), stop()));
     let ended = tokio::select! {
         ended = stopped(&membership, &cluster, shutdown) => Ok(ended),
         member = membership.joined_other_cluster() => Ok(Ended::Joined(member)),

@@ -21,8 +21,8 @@ pub use user::{UserCommand, run as run_user_command};
 
 use crate::config::{Config, OfflineConfig};
 use crate::error::{Error, Result};
-use crate::state_backup;
-use crate::state_folder::{StateFolder, finish_replacement, set_aside};
+use crate::folder::state_backup;
+use crate::folder::state_folder::{StateFolder, finish_replacement, set_aside};
 
 /// Manage the state of this peer while it is stopped.
 #[derive(Clone, Debug, Subcommand)]

@@ -17,7 +17,7 @@ use super::Services;
 use crate::cluster::Origin;
 use crate::cluster::changes;
 use crate::error;
-use crate::state_backup::{self, Keys};
+use crate::folder::state_backup::{self, Keys};
 use crate::store::{self, Reading};
 
 /// Maximum number of pins or pin objects to read at once.

@@ -11,7 +11,7 @@ use pinfold_common::model::phrases::count;
 use super::{ExportArgs, io_failed};
 use crate::cluster::changes;
 use crate::error::Result;
-use crate::state_folder::StateFolder;
+use crate::folder::state_folder::StateFolder;
 use crate::store::OfflineState;
 
 pub async fn run(folder: &StateFolder, arguments: &ExportArgs) -> Result<()> {

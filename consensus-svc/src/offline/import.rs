@@ -24,11 +24,11 @@ use rand::RngCore as _;
 use super::{ImportArgs, io_failed, parse_peers};
 use crate::config::Config;
 use crate::error::Result;
+use crate::folder::state_folder::{Replacement, StateFolder, has_data};
 use crate::membership::{CLUSTER_ID_BYTES, founder_node_id};
 use crate::pinset::names::Names;
 use crate::pinset::versions;
 use crate::repin::plan::AWAITED;
-use crate::state_folder::{Replacement, StateFolder, has_data};
 use crate::store::{InitialState, LogId, Membership, OfflineState, StateBuilder};
 
 /// Number of pins written at once.

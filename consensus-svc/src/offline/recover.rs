@@ -12,8 +12,8 @@ use super::import::new_cluster;
 use crate::cluster::changes;
 use crate::config::Config;
 use crate::error::Result;
+use crate::folder::state_folder::{Replacement, StateFolder};
 use crate::membership::{SecretChange, invitations};
-use crate::state_folder::{Replacement, StateFolder};
 use crate::store::{InitialState, LogId, OfflineState, StateBuilder};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use pinfold_common::security::password;
 use crate::accounts::{PendingReset, check_name};
 use crate::config::OfflineConfig;
 use crate::error::Result;
-use crate::state_folder::StateFolder;
+use crate::folder::state_folder::StateFolder;
 
 /// Manage the users of the API while this peer is stopped.
 #[derive(Clone, Debug, Subcommand)]

@@ -10,7 +10,7 @@ use pinfold_common::machine::member::Member;
 
 use crate::config::Config;
 use crate::error::Result;
-use crate::state_backup::{self, Manifest, STATE_FILE};
+use crate::folder::state_backup::{self, Manifest, STATE_FILE};
 use crate::store::{self, Stores};
 
 /// Opens the stores in `raft`. If the state is damaged and cannot be rebuilt, fails with the error of [`Stores::open`].

@@ -6,8 +6,8 @@ use pinfold_common::machine::member::{Member, PlannedJoin, RemovedMarker};
 
 use crate::config::{Config, known_peers};
 use crate::error::{Error, Result};
+use crate::folder::state_folder::Found;
 use crate::membership::{Way, founder, is_empty};
-use crate::state_folder::Found;
 use crate::store::Stores;
 
 /// What a peer does at startup.
