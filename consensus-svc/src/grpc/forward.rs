@@ -26,9 +26,10 @@ use tonic::{Request, Response, Status};
 use super::{Services, pin_many_reply};
 use crate::cluster::{Origin, whole};
 use crate::repin::control;
+use crate::settings::content_backups;
 use crate::space::usage;
 use crate::space::{fetches, ledger, links, unpinned};
-use crate::{accounts, content_backups, membership};
+use crate::{accounts, membership};
 
 #[tonic::async_trait]
 impl Forward for Services {

@@ -50,11 +50,11 @@ use tonic::service::Routes;
 
 use crate::cluster::Cluster;
 use crate::coordinator::{Answer, Coordinator};
-use crate::log_levels::LogLevels;
 use crate::membership::{Membership, SecretRotation};
 use crate::names::Registry;
 use crate::raft;
 use crate::repin::Repin;
+use crate::settings::log_levels::LogLevels;
 
 /// Sets the message size limits that all services share.
 macro_rules! with_size_limits {

@@ -124,7 +124,7 @@ impl Pins for Services {
             stalled: counted.stalled.count,
             stalled_cids: CidBytes::into_list(listed(&counted.stalled)),
             uncounted_peers: PeerBytes::into_list(counted.uncounted_peers.clone()),
-            backups: Some(crate::content_backups::of(&self.cluster.state.facts())),
+            backups: Some(crate::settings::content_backups::of(&self.cluster.state.facts())),
             partial: counted.is_partial,
             index: counted.index,
             under_replicated_cids: CidBytes::into_list(listed(&counted.under_replicated)),

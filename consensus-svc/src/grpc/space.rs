@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::Services;
 use crate::cluster::Origin;
-use crate::content_backups;
+use crate::settings::content_backups;
 use crate::space::{fetches, ledger, links, unpinned, usage};
 
 #[tonic::async_trait]
