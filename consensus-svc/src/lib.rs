@@ -5,15 +5,15 @@
 //! of them should hold a pin. It asks connectors what their IPFS nodes hold, but never contacts an IPFS node itself.
 //!
 //! A request takes this path: [`grpc`] decodes it, [`coordinator`] turns it into a command, [`raft`] replicates the
-//! command to a majority, [`pinset`] applies it, [`store`] saves the result, and [`changes`] sends it to the services
+//! command to a majority, [`pinset`] applies it, [`store`] saves the result, and [`cluster::changes`] sends it to the services
 //! that follow the pinset. [`membership`] handles peers that join and leave.
 //!
 //! # Modules
 //!
 //! - `cluster/`: who leads, how a request reaches the leader (`forwarding.rs`), how a command is committed.
 //! - `coordinator/`: requests to pin and unpin. `allocation/` asks monitors which peers get a pin.
-//! - `holdings.rs` asks connectors which copies are complete. `completion.rs` records which pins have been stored, and
-//!   ends those that wait for a successor.
+//! - `completion/` records which pins have been stored, and ends requests that have expired or whose successor is
+//!   complete. `copies.rs` finds that out from the connectors (`cluster/holdings.rs`).
 //! - `names/`: publishes versions, and moves names when `copies.rs` finds them complete.
 //! - `membership/`: founding, joining, replacing, draining and removing; guessed addresses, clones and restored
 //!   snapshots; changes of the cluster secret. Raft's configuration follows the peerset.
@@ -23,13 +23,12 @@
 //!   records of unfinished uploads, `unpinned/` those of uploads without a pin, and `fetches.rs` stops fetches that exceed a
 //!   quota. Sums and records are part of the state (`pinset/tally.rs`, `reservations.rs`, `unpinned.rs`).
 //! - `survival/`: predicts outages, from the sums for each set of holders (`pinset/census.rs`).
-//! - `expiry.rs` removes expired requests if the `clocks/` agree, and `accounts/` has the users and tokens of the APIs.
+//! - `clocks/` says whether the clocks of the voters agree, and `accounts/` has the users and tokens of the APIs.
 //! - `pinset/` is the replicated state machine (pure). `votes.rs` says who votes.
 //! - `raft/`: the only module that uses openraft. `election.rs` has the timers, which follow the round trips.
 //! - `store/`: the only module that uses sqlx, for `log.db` and `state.db`.
-//! - `share.rs` divides what is limited for the whole cluster among its users (pure).
-//! - `content_backups.rs` remembers the last good content backup, failed ones, and which targets exist.
-//! - `startup.rs`, `state_folder.rs`, `repair.rs`, `state_backup.rs`, `scrub.rs`, `offline/`: the files of a peer.
+//! - `settings/`: log levels, and the record of the content backups.
+//! - `folder/`: the files of a peer, with their checks, repairs and backups. `offline/` has the commands for a stopped peer.
 //!
 //! # A pin request
 //!
