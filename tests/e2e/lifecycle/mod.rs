@@ -1,6 +1,7 @@
 //! Tests what operators do when machines come and go. `tests/deploy/events.sh` runs the runbook on the package.
 
 mod addresses;
+mod advice;
 mod founding;
 mod local_peer;
 mod replacing;
