@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use pinfold_common::model::copies::{Purpose, enough};
 use pinfold_common::model::request::Needs;
 use pinfold_common::model::requests::Requests;
 use pinfold_proto::connector::holdings_reply::Answer;
@@ -12,9 +13,6 @@ use crate::cluster::Cluster;
 use crate::cluster::holdings::{self, Extent, Proof};
 use crate::pinset::PeerTable;
 use crate::repin::plan::{Holders, factors};
-
-/// Number of copies that a pin on all peers needs, provided that so many peers are available.
-const COPIES_IF_EVERYWHERE: usize = 2;
 
 pub fn is_holder(pin: &Pin, peer: &PeerBytes) -> bool {
     factors(pin).is_none() || pin.allocations().contains(peer) || pin.leaving().contains(peer)
@@ -61,9 +59,9 @@ async fn count_missing(
     silent: &mut HashSet<PeerBytes>,
 ) -> Vec<usize> {
     let holders = Holders::new(peers, &Default::default());
-    let everywhere = holders.live().count().clamp(1, COPIES_IF_EVERYWHERE);
-    let minimum = |awaited: &Awaited| usize::try_from(awaited.min_copies).ok().filter(|min| *min > 0);
-    let mut missing: Vec<usize> = awaited.iter().map(|awaited| minimum(awaited).unwrap_or(everywhere)).collect();
+    let live = holders.live().count();
+    let mut missing: Vec<usize> =
+        awaited.iter().map(|awaited| enough(awaited.min_copies, Purpose::Succession, live)).collect();
     let pins: Vec<&Pin> = awaited.iter().map(|awaited| awaited.pin).collect();
     for peer in peers.storing().map(|row| row.peer_id()) {
         let open: Vec<usize> = (0..pins.len()).filter(|at| missing[*at] > 0 && is_holder(pins[*at], peer)).collect();

@@ -2,6 +2,7 @@
 
 pub mod alert;
 pub mod content_backups;
+pub mod copies;
 pub mod factors;
 pub mod identity;
 pub mod metric;

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use futures::future::join_all;
+use pinfold_common::model::copies::{Purpose, enough};
 use pinfold_common::model::peerset::{PeerInfo, PeerState};
 use pinfold_common::model::status::{TrackerStatus, explanation};
 use pinfold_common::time::Timestamp;
@@ -177,13 +178,10 @@ pub fn progress_of_former(progress: Progress) -> Option<Progress> {
 pub fn combine(pin: &types::Pin, holders: &[Option<Progress>]) -> Progress {
     let with = |wanted: Progress| holders.iter().filter(|progress| **progress == Some(wanted)).count();
     let answering = holders.iter().flatten().count();
-    let enough = match pin.options.as_ref().map_or(-1, |options| options.replication_factor_min) {
-        // A pin that belongs on all peers counts as complete if half of them have a copy.
-        ..=0 => holders.len().div_ceil(2),
-        minimum => usize::try_from(minimum).unwrap_or(usize::MAX),
-    };
+    let min_factor = pin.options.as_ref().map_or(-1, |options| options.replication_factor_min);
+    let needed = enough(min_factor, Purpose::Acknowledgement, holders.len());
     let copies = with(Progress::Pinned);
-    if copies > 0 && (copies >= enough || copies == answering) {
+    if copies > 0 && (copies >= needed || copies == answering) {
         Progress::Pinned
     } else if with(Progress::Pinning) > 0 {
         Progress::Pinning
