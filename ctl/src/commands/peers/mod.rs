@@ -40,7 +40,7 @@ pub enum Peers {
         #[arg(required = true, value_name = "HOST")]
         hosts: Vec<String>,
     },
-    /// Add a running peer to the cluster. The peer must not have any pins yet
+    /// Add a running peer to the cluster. The peer must not have any pins, names or users yet
     Add {
         /// ID of the peer
         #[arg(value_parser = |text: &str| parse_peer_id(text.trim()))]
