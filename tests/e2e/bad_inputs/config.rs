@@ -280,7 +280,7 @@ fn rows() -> Vec<(ServiceKind, &'static str, Change, &'static str)> {
             Variable("CLUSTER_MONITORPINGINTERVAL", "soon"),
             "CLUSTER_MONITORPINGINTERVAL",
         ),
-        (Gateway, "an empty secret in a variable", Variable("CLUSTER_SECRET", ""), "cluster.secret"),
+        (Gateway, "a short secret in a variable", Variable("CLUSTER_SECRET", "ab"), "cluster.secret"),
         (
             Gateway,
             "a variable that is not a multiaddress",
