@@ -83,7 +83,7 @@ impl Probe {
         if let Some(failure) = self.disks.failure() {
             return Some(failure.to_string());
         }
-        if self.node.embedded().is_some() || !state.suspects_disk {
+        if self.node.name() == "embedded" || !state.suspects_disk {
             return None;
         }
         match tokio::time::timeout(PROBE_DEADLINE, self.node.put_blocks(random_blocks(1))).await {

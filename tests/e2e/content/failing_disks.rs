@@ -19,15 +19,19 @@ use crate::pinning::settled;
 const DISK: [Need; 4] = [Need::Root, Need::LoopDevice, Need::Mkfs, Need::XfsIo];
 const DISK_MIB: u64 = 512;
 
-/// The second peer has the folder of its IPFS node on `disk`.
 async fn start(peers: u16, ipfs: Ipfs, disk: &Path) -> TestCluster {
+    start_with(peers, ipfs, disk, "2s").await
+}
+
+/// The second peer has the folder of its IPFS node on `disk`.
+async fn start_with(peers: u16, ipfs: Ipfs, disk: &Path, repair_after: &str) -> TestCluster {
     let node = if matches!(ipfs, Ipfs::StartKubo) { "peer1/kubo" } else { "peer1/ipfs" };
     let mount = |folder: &Path| {
         fs::create_dir(disk.join("node")).unwrap();
         fs::create_dir(folder.join("peer1")).unwrap();
         std::os::unix::fs::symlink(disk.join("node"), folder.join(node)).unwrap();
     };
-    let settings = vec![("repin.ipfs_down_after", json!("2s")), ("cluster.monitor_ping_interval", json!("1s"))];
+    let settings = vec![("repin.ipfs_down_after", json!(repair_after)), ("cluster.monitor_ping_interval", json!("1s"))];
     TestCluster::start_prepared(peers, ipfs, settings, programs(), mount).await
 }
 
@@ -71,6 +75,27 @@ async fn a_read_only_disk_is_a_finding_and_the_source_of_the_repair_even_after_a
     cluster.ctl_prints(0, &["peers", "maintenance", &failing, "--end"]).await;
     until_copy_on(&cluster, 0, &cid).await;
     assert_eq!(cat(&cluster, 0, &cid).await, Some(stored::file(&[1, 2])));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_advice_about_a_failed_disk_saves_its_only_copy() {
+    if !are_met(&DISK) {
+        return;
+    }
+    let outside = tempfile::tempdir().unwrap();
+    let disk = LoopDisk::new(outside.path(), DISK_MIB);
+    let cluster = start_with(2, EMBEDDED, &disk.folder, "1h").await;
+    let cid = upload(&cluster, 0, &only_on(&cluster, 1), &[1, 2]).await;
+    settled(&cluster, 0, &cid, 1).await;
+    disk.make_read_only();
+    reports(&cluster.peer(0).folder, "failed-disk", "takes no writes").await;
+    let would_lose = async || cluster.run_ctl(0, &["health", "--without", "peer1"]).await.1.contains("1 pin (");
+    assert!(cluster.run_ctl(0, &["health"]).await.1.contains("ctl peers drain") && would_lose().await);
+
+    cluster.ctl_prints(0, &["peers", "drain", "peer1"]).await;
+
+    eventually("the end of the dependence", || async { !would_lose().await }).await;
+    assert!(stored::has_all(cluster.peer(0), &[1, 2]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

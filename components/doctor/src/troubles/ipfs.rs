@@ -77,7 +77,8 @@ fn failed_disk(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
          it is in maintenance.",
         format!(
             "Look for the cause with `dmesg` on {name}. The peer continues by itself when the disk works again. If it is \
-             broken, wait until `ctl health` shows no missing copies, unmount it, {replacing}."
+             broken, run `ctl peers drain` for this peer, which saves what can still be read. When `ctl health --without` \
+             for this peer finds no unreadable pins, unmount the disk, {replacing}. Then run `ctl peers undrain`."
         ),
     ).with_command("dmesg"))
 }

@@ -256,6 +256,7 @@ fn is_explained(finding: &Finding, verdict: &Verdict, own: PeerId) -> bool {
         alerts::KIND if finding.subject.starts_with(pinfold_common::model::alert::METRIC_PREFIX) => {
             has(&["absent-disk", "failed-disk"])
         }
+        alerts::KIND if finding.subject == pinfold_common::model::alert::FULL => has(&["absent-disk", "failed-disk"]),
         alerts::KIND => about(peer).any(|other| other.kind == "service" && other.subject == finding.subject),
         _ => false,
     }
