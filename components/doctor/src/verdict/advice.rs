@@ -83,8 +83,10 @@ fn advise_room(facts: &Facts, peer: PeerId, has_garbage: bool, finding: &mut Fin
         .and_then(|verdict| verdict.ipfs.as_ref())
         .is_some_and(|ipfs| ipfs.agent.starts_with("kubo"));
     let sites = own.monitor.iter().flat_map(|monitor| &monitor.sites);
-    let disks: Vec<_> =
-        sites.filter(|site| site.takes_pins || site.peer_id == peer.to_bytes()).filter_map(|site| site.disk).collect();
+    let disks: Vec<_> = sites
+        .filter(|site| site.takes_pins || site.disk.is_some_and(|disk| disk.full) || site.peer_id == peer.to_bytes())
+        .filter_map(|site| site.disk)
+        .collect();
     let used: u64 = disks.iter().map(|disk| disk.used_bytes).sum();
     let capacity: u64 = disks.iter().map(|disk| disk.capacity_bytes).sum();
     let is_short_of_content = finding.kind == NEARLY_FULL || finding.what.contains("the IPFS repository uses");
@@ -96,7 +98,12 @@ fn advise_room(facts: &Facts, peer: PeerId, has_garbage: bool, finding: &mut Fin
     let (action, command) = if !is_short_of_content {
         (format!("Free some space on the disk of {name}, or enlarge it."), "ctl usage")
     } else if can_move && used < capacity / 100 * BALANCED_PERCENT {
-        (format!("Run `ctl rebalance --apply` to move pins to the peers with room{collect}."), "ctl rebalance --apply")
+        (
+            format!(
+                "Run `ctl rebalance --apply` to move pins to the peers with room{collect}. If no pin fits there, give {name} more space."
+            ),
+            "ctl rebalance --apply",
+        )
     } else {
         let adding = if facts.min_copies > 0 { " Or add a peer, and run `ctl rebalance --apply`." } else { "" };
         let action = format!(

@@ -515,6 +515,19 @@ fn a_nearly_full_peer_is_advice_that_depends_on_the_room_of_the_others() {
 }
 
 #[test]
+fn a_new_peer_can_relieve_two_full_ones() {
+    let finding = expect(&[("nearly-full", Advice)], |facts| {
+        *facts.node_settings() =
+            NodeSettingsReply { storage_max_bytes: 1000, repo_size_bytes: 900, ..Default::default() };
+        for (site, used_bytes) in facts.own.monitor.as_mut().unwrap().sites.iter_mut().zip([900, 900, 0]) {
+            site.disk = Some(Disk { capacity_bytes: 1000, used_bytes, full: used_bytes > 0 });
+            site.takes_pins = used_bytes == 0;
+        }
+    });
+    assert_eq!(finding.command, "ctl rebalance --apply");
+}
+
+#[test]
 fn scheduled_backups_without_the_keys_of_names_are_advice() {
     let schedule = |facts: &mut Facts| facts.backing_up_without_keys.insert(facts.oslo());
     assert!(judged(|facts| assert!(schedule(facts))).findings.is_empty());
