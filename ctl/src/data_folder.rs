@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use pinfold_common::config::File;
 use pinfold_common::machine::installation::used_disk_advice;
 use pinfold_common::machine::member::{MEMBER_FILE, PlannedJoin};
+use pinfold_common::machine::owner::as_owner_of;
 use pinfold_common::{Error, Result};
 
 use crate::output;
@@ -48,6 +49,14 @@ pub fn prevent_founding(file: &File) -> Result<()> {
         PlannedJoin { has_used_disk: true, ..PlannedJoin::default() }.save_and_keep_content(folder)?;
     }
     Ok(())
+}
+
+/// The same at a start, when the store may be the peer's own. It is not if no connector has run in the peer's folder.
+pub fn prevent_founding_at_start(file: &File) -> Result<()> {
+    if file.folder().join("tracker").exists() {
+        return Ok(());
+    }
+    as_owner_of(file.folder(), || prevent_founding(file))
 }
 
 /// Whether an embedded node has used this folder.

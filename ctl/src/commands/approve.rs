@@ -159,6 +159,11 @@ fn text_of(peers: &BTreeMap<String, Held>) -> Outcome<String> {
             "The listed peers no longer have to store these pins. To unpin them there, run `ctl approve <cid>…` or \
              `ctl approve --all`. Until then, they stay pinned.\n",
         );
+        if peers.values().flat_map(|held| &held.items).any(|item| item.cause() == Cause::Adopted) {
+            text.push_str(
+                "If a disk comes from another cluster, it may have the only copies of that cluster's pins.\n",
+            );
+        }
     }
     Ok(text)
 }

@@ -154,7 +154,8 @@ pub fn run(global: &Global, arguments: Init) -> Outcome {
             }
         }
         if !arguments.found {
-            return Ok(());
+            let file = File::load(&config::own_args(global));
+            return file.map_or(Ok(()), |file| data_folder::prevent_founding_at_start(&file)).map_err(failed);
         }
         if invited::is_member(&folder) {
             return Err(Failure::local("creating a cluster", "this peer is a member of one already"));

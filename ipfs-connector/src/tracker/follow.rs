@@ -235,11 +235,6 @@ impl Follower {
     async fn begin_comparison(&self, cursor: Cursor, has_rejoined: bool) -> Result<Comparison> {
         self.set_caught_up(false);
         let known = self.store.cursor();
-        let held =
-            self.store.count_held(HoldReason::Adopted).await? + self.store.count_held(HoldReason::Guarded).await?;
-        if known.is_some() && held == 0 {
-            let _ = provenance::forget_change(self.node.as_ref()).await;
-        }
         let _ = provenance::note_cluster(self.node.as_ref(), &cursor.cluster_id).await;
         let lineage_changed = known
             .as_ref()
@@ -315,6 +310,9 @@ impl Follower {
         self.store.end_comparison(comparison.cursor, hold).await?;
         if comparison.has_rejoined {
             member::remove(&self.peer_folder, REJOINED_FILE)?;
+            if self.store.count_held(HoldReason::Adopted).await? == 0 {
+                let _ = provenance::forget_change(self.node.as_ref()).await;
+            }
         }
         self.queue.resume(PauseReason::PinsetReplaced).await;
         Ok(())

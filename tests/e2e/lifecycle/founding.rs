@@ -62,3 +62,16 @@ async fn a_peer_follows_an_invitation_only_if_its_own_cluster_is_empty() {
     let _running = empty.start();
     wait_for_text(&cluster.peer(0).folder, &["peers", "ls"], &format!("{} | peer2", empty.id())).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_configuration_founds_no_cluster_on_its_old_disk() {
+    let cluster = start(1).await;
+    upload_to(&cluster, &[0], 1).await;
+    cluster.peer(0).stop().await;
+    let restored = Machine::init(&[]).await;
+    copy_folder(&cluster.peer(0).folder.join("ipfs"), &restored.folder.join("ipfs"));
+
+    let _running = restored.start();
+
+    wait_for_text(&restored.folder, &["health", "ready"], "the content of an earlier cluster").await;
+}
