@@ -56,11 +56,20 @@ pub fn members(invitation: &Invitation) -> Vec<String> {
 /// the peer has not seen before changes its cluster or its secret.
 pub fn follow(folder: &Path, invitation: &Invitation) -> Result<()> {
     let (file, _) = File::load_valid_part(&Args { folder: Some(folder.to_owned()), ..Args::default() })?;
-    let is_new = !seen(folder).contains(&fingerprint(invitation));
+    let is_new = match seen(folder) {
+        // The configuration is older than the list, or was restored without it. It shows whether it was ever invited.
+        seen if seen.is_empty() => file.strings("cluster.bootstrap")?.is_empty(),
+        seen => !seen.contains(&fingerprint(invitation)),
+    };
     let has_same_secret = file.secret().is_ok_and(|secret| secret == invitation.secret);
     let rejoin = installation::with_config("ctl rejoin", folder);
     let mut planned = PlannedJoin::load(folder)?.unwrap_or_default();
-    let can_switch = is_new && !planned.returns && check_secret(&file, invitation).is_ok();
+    let can_switch = is_new && !planned.returns;
+    if can_switch && let Err(error) = check_secret(&file, invitation) {
+        output::note(format_args!("Warning: the invitation is not used: {error}"));
+        let planned = with_members(planned, invitation);
+        return if is_member(folder) { Ok(()) } else { planned.save_and_keep_content(folder) };
+    }
 
     if is_member(folder) {
         let own = Identity::load(folder)?.peer_id;
@@ -73,7 +82,7 @@ pub fn follow(folder: &Path, invitation: &Invitation) -> Result<()> {
             Some(Err(error)) => output::note(format_args!("Warning: the invitation is not used: {error}")),
             Some(Ok(false)) | None => {
                 output::note(format_args!(
-                    "This peer is a member of a cluster already, and does not use the invitation. If that is another \
+                    "This peer is a member of a cluster already, and does not join with the invitation. If that is another \
                      cluster, `{rejoin}` moves the peer."
                 ));
                 remember(folder, invitation)?;
@@ -87,7 +96,7 @@ pub fn follow(folder: &Path, invitation: &Invitation) -> Result<()> {
 
     // The node ID in an invitation without a record may be that of an unrelated peer by now.
     let is_recorded = invitation.replacement.as_ref().is_some_and(|old| old.id != 0);
-    if has_same_secret && (!planned.returns || is_new && is_recorded) {
+    if has_same_secret && (!planned.returns && planned.replaces == 0 || is_new && is_recorded) {
         planned = with_replacement(planned, invitation);
     }
     if !has_same_secret {
@@ -111,6 +120,9 @@ pub fn switch(file: &File, invitation: &Invitation, planned: PlannedJoin) -> Res
     if let Some(old) = &invitation.replacement {
         output::note(format_args!("this peer takes the place of {}", output::one_line(&old.peername)));
         keys.push(("cluster.peername", json!(old.peername)));
+        if old.witness && !planned.returns {
+            keys.push(("cluster.witness", json!(true)));
+        }
         if !old.zone.is_empty() && zone::configured(file)?.is_none() {
             keys.push(zone::setting(file, &old.zone)?);
         }
@@ -232,5 +244,20 @@ mod tests {
         assert_eq!(outcome(&other, false, true), (0, false));
         assert_eq!(outcome(&other, true, false), (0, false));
         assert_eq!(outcome(&other, false, false), (5, true));
+    }
+
+    #[test]
+    fn a_configuration_that_was_invited_once_keeps_its_secret_without_the_list_of_invitations() {
+        let [old, current] = [(); 2].map(|()| ClusterSecret::generate());
+        let member = "/ip4/192.0.2.1/tcp/9096/p2p/12D3KooWRN8KRjpyg9rsW2w7StbBRGper65psTZm68cjud9KAkaW";
+        let folder = tempfile::tempdir().unwrap();
+        let keys = vec![("cluster.secret", json!(current.to_hex())), ("cluster.bootstrap", json!([member]))];
+        config::write_new(folder.path(), keys).unwrap();
+
+        let left_over = Invitation { secret: old, members: Vec::new(), settings: Vec::new(), replacement: None };
+        follow(folder.path(), &left_over).unwrap();
+
+        let file = File::load(&Args { folder: Some(folder.path().to_owned()), ..Args::default() }).unwrap();
+        assert!(file.secret().unwrap() == current);
     }
 }

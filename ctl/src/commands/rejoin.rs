@@ -9,7 +9,7 @@ use pinfold_common::config::{Args, File};
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
 use pinfold_common::machine::installation;
-use pinfold_common::machine::member::PlannedJoin;
+use pinfold_common::machine::member::{Member, PlannedJoin};
 use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
 use pinfold_common::security::identity::Identity;
 use pinfold_common::security::invitation::{INVITATION_VARIABLE, Invitation};
@@ -51,6 +51,10 @@ pub async fn run(global: &Global, arguments: Rejoin) -> Outcome {
     let cluster = find_cluster(&file, &invitation).await.map_err(unchanged)?;
     if status.as_ref().is_some_and(|status| status.ready && status.cluster_id == cluster.id) {
         return output::print("This peer is a working member of that cluster already.\n");
+    }
+    let is_its_member = Member::load(&folder).is_ok_and(|own| own.is_some_and(|own| own.cluster_id == cluster.id));
+    if is_its_member && invitation.replacement.is_some() {
+        return Err(unchanged(Error::invalid("this invitation is for a new machine; print one without --replace")));
     }
     if !cluster.obstacle.is_empty() {
         return Err(unchanged(Error::rejected(format!(

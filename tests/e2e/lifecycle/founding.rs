@@ -56,7 +56,7 @@ async fn a_peer_follows_an_invitation_only_if_its_own_cluster_is_empty() {
     }
     let unit = ["init", "--if-missing", "--join", &invitation];
 
-    assert!(ctl_prints(&used.folder, &unit).await.contains("does not use the invitation"));
+    assert!(ctl_prints(&used.folder, &unit).await.contains("does not join with the invitation"));
     assert!(ctl_prints(&empty.folder, &unit).await.contains("follows the invitation"));
 
     let _running = empty.start();
