@@ -19,8 +19,8 @@ use crate::cluster::{Cluster, Origin, Retry};
 
 /// Begins the name of a record. The node ID in hexadecimal follows.
 const PREFIX: &str = "invitation.";
-/// The setting with the node that has made this cluster from an earlier one. It has kept its node ID.
-const SURVIVOR: &str = "invitations.survivor";
+/// Takes the place of a record that has ended, so that invitations without an ID end too.
+const ENDED: &str = "ended";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Settings = BTreeMap<String, String>;
@@ -54,21 +54,31 @@ fn records(settings: &Settings) -> BTreeMap<u64, Record> {
 }
 
 pub(super) fn is_open(settings: &Settings, node_id: u64) -> bool {
-    settings.contains_key(&key(node_id))
+    records(settings).contains_key(&node_id)
 }
 
-/// Whether an invitation may replace this node. Those of 0.5.0, and those that no leader has seen, have the ID 0.
+/// Whether an invitation may replace this node. The ID is 0 if no leader has seen the invitation, or if 0.5.0 has printed or
+/// used it.
 pub(super) fn is_valid(settings: &Settings, node_id: u64, id: u64) -> bool {
     match id {
-        0 => settings.get(SURVIVOR) != Some(&key(node_id)),
+        0 => settings.get(&key(node_id)).is_none_or(|value| value != ENDED),
         id => records(settings).get(&node_id).is_some_and(|record| record.id == id),
     }
 }
 
-/// Ends all invitations in the settings of a cluster that this node makes from an earlier one.
+/// Ends all invitations in the settings of a cluster that this node makes from an earlier one. It keeps its node ID.
 pub fn end_earlier(settings: &mut Settings, node_id: u64) {
     settings.retain(|key, _| !key.starts_with(PREFIX));
-    settings.insert(SURVIVOR.to_owned(), key(node_id));
+    settings.insert(key(node_id), ENDED.to_owned());
+}
+
+/// Ends all invitations, because the secret in them is about to be retired.
+pub(super) async fn end_all(membership: &Membership, term: u64) -> Result<()> {
+    let _turn = membership.invitations.lock().await;
+    for node_id in records(&membership.cluster.state.facts().settings).into_keys() {
+        save(&membership.cluster, term, node_id, None).await?;
+    }
+    Ok(())
 }
 
 pub async fn change(membership: &Membership, call: InvitationsCall, origin: Origin) -> Result<InvitationsReply> {
@@ -141,7 +151,9 @@ async fn responds(cluster: &Cluster, node_id: u64) -> bool {
 }
 
 async fn save(cluster: &Cluster, term: u64, node_id: u64, record: Option<Record>) -> Result<()> {
+    let is_member = cluster.state.facts().peers.members().any(|row| row.node_id == node_id);
     let value = record.map(|Record { id, created_seconds, was_gone }| format!("{id} {created_seconds} {was_gone}"));
+    let value = value.or(is_member.then(|| ENDED.to_owned()));
     propose(cluster, term, Kind::Setting(Setting { key: key(node_id), value: value.unwrap_or_default() }))
         .await
         .map(drop)
@@ -161,5 +173,7 @@ mod tests {
         end_earlier(&mut settings, 1);
 
         assert_eq!(valid(&settings), [false, false, false, true]);
+        settings.insert(key(1), "8 0 true".to_owned());
+        assert_eq!(valid(&settings), [false, true, true, true], "a peer with 0.5.0 can use a new invitation");
     }
 }

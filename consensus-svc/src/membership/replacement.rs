@@ -44,7 +44,7 @@ pub(super) fn predecessor<'a>(
                 return Ok(Some(old));
             }
             Err(Error::rejected(format!(
-                "join: this invitation has ended, because it was withdrawn, {0} has returned, or the cluster was recovered; \
+                "join: this invitation has ended, because it was withdrawn, {0} has returned, the secret has changed, or the cluster was recovered; \
                  `ctl peers invite --replace {0}` prints a new one",
                 old.name
             )))

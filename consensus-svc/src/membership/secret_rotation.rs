@@ -63,6 +63,7 @@ impl SecretRotation {
                 cluster.raft.read_index_in_term(term).await?;
             } else {
                 self.check_members().await?;
+                invitations::end_all(&self.membership, term).await?;
                 self.begin(last.as_ref(), term).await?;
             }
         }

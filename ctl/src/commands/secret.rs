@@ -87,7 +87,8 @@ fn text(reply: &RotateSecretReply) -> String {
         Phase::Distributing => "1/3 Sending the new secret to all peers\n",
         Phase::Switching => "2/3 All peers have the new secret and begin to use it\n",
         Phase::Complete => {
-            "3/3 All peers use the new secret, and the old one is no longer accepted. New peers need the new one: see \
+            "3/3 All peers use the new secret, and the old one is no longer accepted. A silent peer that was being replaced \
+             or removed is left out, and can return only with `ctl rejoin`. New peers need the new secret: see \
              cluster.secret in the service.json of any peer.\n"
         }
     }

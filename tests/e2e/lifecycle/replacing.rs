@@ -306,3 +306,14 @@ async fn a_removal_says_why_it_waits_and_names_the_way_out() {
     let line = tokio::time::timeout(pinfold_tests::cluster::TIMEOUT, reading).await.unwrap();
     assert!(line.contains("`ctl peers invite --replace peer2`"), "{line}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_the_secret_ends_the_invitations_that_have_the_old_one() {
+    let cluster = start(2).await;
+    let first = &cluster.peer(0).folder;
+    invite(&cluster, &["--replace", "peer1"]).await;
+
+    ctl_prints(first, &["secret", "rotate"]).await;
+
+    assert!(ctl_prints(first, &["peers", "invitations"]).await.contains("No invitation"));
+}

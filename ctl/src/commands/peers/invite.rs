@@ -86,7 +86,9 @@ async fn explain_replacement(client: &Client, peer_id: &[u8], old: &Replacement)
          its folder with --data."
     ));
     if old.id == 0 {
-        output::note("Warning: no leader with 0.6.0 has recorded this invitation, so you cannot withdraw it.");
+        output::note(
+            "Warning: no leader with 0.6.0 has recorded this invitation, so it does not end when the old peer returns.",
+        );
     }
     let Ok(survival) = client.cluster().survival(SurvivalCall::default()).await.map(tonic::Response::into_inner) else {
         return;
