@@ -11,7 +11,9 @@ use pinfold_client::{Credentials, Settings};
 use pinfold_common::address::host_port;
 use pinfold_common::config::{Args, FILE_NAME, File, PEER_OF_UP, in_effect};
 use pinfold_common::machine::admin_socket;
+use pinfold_common::security::identity::Identity;
 use pinfold_common::security::password;
+use pinfold_proto::api::IdRequest;
 
 use crate::cli::{DEFAULT_HOST, Global};
 
@@ -19,7 +21,34 @@ const API_ADDRESS: &str = "api.restapi.http_listen_multiaddress";
 
 impl Global {
     pub async fn connect(&self) -> Outcome<Client> {
-        Client::connect(Settings { credentials: credentials(self)?, ..settings(self)? }).await
+        let client = Client::connect(Settings { credentials: credentials(self)?, ..settings(self)? }).await?;
+        if let Some(folder) = self.chosen_peer() {
+            check_identity(&client, &folder).await?;
+        }
+        Ok(client)
+    }
+
+    /// The folder of the peer that `--config` chooses. That of `ctl up` stands for its first peer.
+    fn chosen_peer(&self) -> Option<PathBuf> {
+        let folder = self.config.clone().filter(|_| !self.given.host && self.host == [DEFAULT_HOST])?;
+        let first = folder.join("peer0");
+        Some(if !folder.join(FILE_NAME).exists() && first.join(FILE_NAME).exists() { first } else { folder })
+    }
+}
+
+/// Another peer may listen at the configured address while this one is stopped.
+async fn check_identity(client: &Client, folder: &Path) -> Outcome {
+    if admin_socket::connect(folder).await.is_ok() {
+        return Ok(());
+    }
+    let Ok(own) = Identity::load(folder) else { return Ok(()) };
+    match client.cluster().id(IdRequest {}).await {
+        Ok(other) if other.get_ref().id != own.peer_id.to_bytes() => Err(Failure::local(
+            "finding the peer of --config",
+            format_args!("the peer in {} does not run; another peer has its address", folder.display()),
+        )),
+        // The command reports a refusal itself.
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 
@@ -53,7 +82,7 @@ fn settings(global: &Global) -> Outcome<Settings> {
 
 /// `--config` must not lead to another peer that listens at the default address.
 fn hosts(global: &Global) -> Outcome<Vec<String>> {
-    let Some(folder) = global.config.as_ref().filter(|_| !global.given.host && global.host == [DEFAULT_HOST]) else {
+    let Some(folder) = &global.chosen_peer() else {
         return Ok(global.host.clone());
     };
     match configured_hosts(folder) {

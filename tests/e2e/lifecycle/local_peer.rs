@@ -86,3 +86,15 @@ async fn the_folder_of_a_stopped_peer_leads_to_its_own_address_or_nowhere() {
     let (code, output) = super::ctl(&stopped.folder, &["--config", nowhere.folder.to_str().unwrap(), "id"]).await;
     assert!(code != 0 && output.contains("finding the peer of --config"), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_peer_at_the_configured_address_is_not_taken_for_a_stopped_one() {
+    let cluster = super::start(1).await;
+    let port = cluster.peer(0).api.rsplit_once(':').unwrap().1;
+    let address = format!("api.restapi.http_listen_multiaddress=/ip4/127.0.0.1/tcp/{port}");
+    let stopped = super::Machine::init(&["--set", &address]).await;
+
+    let (code, output) = super::ctl(&stopped.folder, &["health", "ready"]).await;
+
+    assert!(code != 0 && output.contains("another peer has its address"), "{output}");
+}
