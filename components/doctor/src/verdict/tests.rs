@@ -536,3 +536,13 @@ fn scheduled_backups_without_the_keys_of_names_are_advice() {
         facts.names = Ok(vec![Name { has_key: true, ..Name::default() }]);
     });
 }
+
+#[test]
+fn a_peer_whose_disk_has_failed_is_not_also_reported_as_full() {
+    let verdict = judged(|facts| {
+        let oslo = facts.oslo();
+        facts.reported().insert(oslo, vec![Finding::new(Failure, "failed-disk", "what", "why", "action").about(oslo)]);
+        facts.raise(pinfold_common::model::alert::FULL);
+    });
+    assert_eq!(verdict.into_findings().iter().map(|finding| &finding.kind).collect::<Vec<_>>(), ["failed-disk"]);
+}
