@@ -7,6 +7,7 @@ use pinfold_common::config::File;
 use pinfold_common::machine::installation::used_disk_advice;
 use pinfold_common::machine::member::{MEMBER_FILE, PlannedJoin};
 use pinfold_common::machine::owner::as_owner_of;
+use pinfold_common::model::peerset::load_peerset;
 use pinfold_common::{Error, Result};
 
 use crate::output;
@@ -51,9 +52,13 @@ pub fn prevent_founding(file: &File) -> Result<()> {
     Ok(())
 }
 
-/// The same at a start, when the store may be the peer's own. It is not if no connector has run in the peer's folder.
+/// The same at a start, when the store may be from an earlier start that has not led to a cluster, or an operator may
+/// have set the state aside in order to create one.
 pub fn prevent_founding_at_start(file: &File) -> Result<()> {
-    if file.folder().join("tracker").exists() {
+    let folder = file.folder();
+    let peerset = load_peerset(&folder.join("gateway").join("peerset.pb")).ok().flatten().unwrap_or_default();
+    let has_lost_state = !peerset.peers.is_empty() && !folder.join("raft.old.0").exists();
+    if folder.join("tracker").exists() && !has_lost_state {
         return Ok(());
     }
     as_owner_of(file.folder(), || prevent_founding(file))

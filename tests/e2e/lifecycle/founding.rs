@@ -75,3 +75,17 @@ async fn a_restored_configuration_founds_no_cluster_on_its_old_disk() {
 
     wait_for_text(&restored.folder, &["health", "ready"], "the content of an earlier cluster").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_has_lost_only_its_state_founds_no_cluster() {
+    let machine = Machine::init(&[]).await;
+    let running = machine.start();
+    wait_for_text(&machine.folder, &["health"], "All is well").await;
+    stop(running).await;
+    std::fs::remove_dir_all(machine.folder.join("raft")).unwrap();
+    std::fs::remove_file(machine.folder.join("member.json")).unwrap();
+
+    let notes = ctl_prints(&machine.folder, &["init", "--if-missing"]).await;
+
+    assert!(notes.contains("the content of an earlier cluster"), "{notes}");
+}
