@@ -176,7 +176,6 @@ async fn run_with(
         node: node.clone(),
         own: own.to_bytes().into(),
         consensus: consensus.clone(),
-        unfinished_pins: tracker::UnfinishedPins::default(),
     };
     let holds = holds::Holds::new(hold_table, tracker.clone(), own, config.backend.store_folder());
     let collector = Collector::new(tracker.clone(), holds.clone(), channels.clone(), peers.clone());

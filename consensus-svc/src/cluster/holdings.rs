@@ -117,7 +117,7 @@ pub async fn incomplete(
     min_index: u64,
 ) -> Result<IncompleteReply> {
     let mut client = client(cluster, peers, peer)?;
-    let asked = client.incomplete(IncompleteCall { min_index });
+    let asked = client.incomplete(IncompleteCall { min_index, ..IncompleteCall::default() });
     call("ask the connector for its incomplete copies", INCOMPLETE_DEADLINE, asked).await
 }
 

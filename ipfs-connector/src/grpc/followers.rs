@@ -266,7 +266,7 @@ mod tests {
     use crate::tracker::causes::Causes;
     use crate::tracker::plan::item::PinsetEntry;
     use crate::tracker::store::{Change, ChangeOrigin, Policy, Store};
-    use crate::tracker::{PAGE, UnfinishedPins, queue};
+    use crate::tracker::{PAGE, queue};
     use crate::trigger::Trigger;
 
     const OWN: &[u8] = b"own";
@@ -300,8 +300,7 @@ mod tests {
             repair_rate: Default::default(),
         });
         let (verifier, _) = crate::tracker::verifier::create(store.clone(), queue.clone(), node.clone());
-        let unfinished_pins = UnfinishedPins::default();
-        Tracker { store, queue, verifier, health, node, own: OWN.into(), consensus, unfinished_pins }
+        Tracker { store, queue, verifier, health, node, own: OWN.into(), consensus }
     }
 
     #[tokio::test]

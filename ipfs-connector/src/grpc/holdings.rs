@@ -67,7 +67,7 @@ impl Holdings for HoldingsService {
     }
 
     async fn incomplete(&self, request: Request<IncompleteCall>) -> Result<Response<IncompleteReply>, Status> {
-        Ok(Response::new(self.0.tracker.incomplete(request.into_inner().min_index).await?))
+        Ok(Response::new(self.0.tracker.incomplete(request.into_inner()).await?))
     }
 
     type VerifyStream = ReceiverStream<Result<Verification, Status>>;

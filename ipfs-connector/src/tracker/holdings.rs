@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_proto::connector::Held;
 use pinfold_proto::connector::holdings_reply::Answer;
-use pinfold_proto::connector::incomplete_copy::State;
-use pinfold_proto::connector::{Held, IncompleteCopy, IncompleteReply};
 use pinfold_proto::ids::CidBytes;
 
 use super::queue::update_rows;
@@ -22,12 +21,8 @@ use crate::tracker::store::RowUpdate;
 pub const PARALLEL: usize = 16;
 /// Maximum time that an answer waits for copies that are being hashed.
 const HASH_DEADLINE: Duration = Duration::from_secs(1);
-/// Maximum time that the list of incomplete copies waits for the tracker to catch up.
-const CATCH_UP_DEADLINE: Duration = Duration::from_secs(1);
 /// Maximum time that an answer waits until known damage is in the table.
 const MARK_DEADLINE: Duration = Duration::from_secs(1);
-/// Maximum length of the list of incomplete copies. It fits into one message even if all CIDs have the maximum length.
-const MAX_INCOMPLETE: usize = 30_000;
 
 impl Tracker {
     /// Answers for each pin whether this peer has it, in order.
@@ -105,7 +100,7 @@ impl Tracker {
 
     /// Makes the copies stop counting in which the embedded node knows of damage, whatever the table remembers. Returns
     /// whether it has succeeded in time.
-    async fn mark_recorded_damage(&self) -> bool {
+    pub(super) async fn mark_recorded_damage(&self) -> bool {
         let Some(node) = self.node.embedded() else { return true };
         let marking = async { self.verifier.mark_all_damaged(&node.recorded_damaged_pins().await?).await };
         matches!(tokio::time::timeout(MARK_DEADLINE, marking).await, Ok(Ok(())))
@@ -116,32 +111,5 @@ impl Tracker {
         let Ok(cid) = cid_from_bytes(cid) else { return false };
         let asked = tokio::time::timeout(ASK_DEADLINE, self.node.get_block_local(&cid));
         matches!(asked.await, Ok(Ok(None)))
-    }
-
-    /// Lists the copies that this peer should have, but that are not complete.
-    pub async fn incomplete(&self, min_index: u64) -> Result<IncompleteReply> {
-        let catching_up = tokio::time::timeout(CATCH_UP_DEADLINE, self.wait_for_index(min_index));
-        let (caught_up, is_marked) = tokio::join!(catching_up, self.mark_recorded_damage());
-        let is_current = caught_up.is_ok() && is_marked;
-        let rows = self.store.incomplete(MAX_INCOMPLETE).await?;
-        let running = self.queue.running().get(rows.iter().map(|row| &row.cid));
-        let more = !is_current || rows.len() == MAX_INCOMPLETE;
-
-        let copies = rows.into_iter().zip(running).map(|(row, attempt)| {
-            let is_gaining = attempt.is_some_and(|attempt| attempt.fetched.blocks > row.blocks);
-            let state = match copy::condition(row.attempts, row.reason) {
-                Condition::Damaged => State::Damaged,
-                Condition::Failed if !is_gaining => State::Failed,
-                Condition::Failed | Condition::Pending => State::Pending,
-            };
-            IncompleteCopy {
-                cid: row.cid.into(),
-                state: state.into(),
-                stuck: copy::is_stuck(row.attempts, row.reason),
-                bytes: row.bytes,
-                running_blocks: Some(attempt.map_or(0, |attempt| attempt.fetched.blocks)),
-            }
-        });
-        Ok(IncompleteReply { copies: copies.collect(), more, node_down: !self.health.is_up() })
     }
 }

@@ -13,6 +13,7 @@ pub mod gc_mode;
 mod hashed;
 pub mod holdings;
 pub mod identity;
+mod incomplete;
 mod info;
 mod listing;
 mod look_up;
@@ -45,7 +46,6 @@ use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_proto::connector::UnfinishedPin;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::PinInfo;
-pub use unfinished::UnfinishedPins;
 use verifier::Verifier;
 
 use self::info::Context;
@@ -82,7 +82,6 @@ pub struct Tracker {
     pub own: Arc<[u8]>,
     /// The connection to this peer's consensus-svc.
     pub consensus: tonic::transport::Channel,
-    pub unfinished_pins: UnfinishedPins,
 }
 
 /// One page of a list of pins.
@@ -104,7 +103,7 @@ impl Tracker {
 
     /// Returns the pins that this peer must have, but has not completed. Returns `None` if there are too many.
     pub async fn unfinished(&self) -> Result<Option<Vec<UnfinishedPin>>> {
-        self.unfinished_pins.list(&self.store, self.queue.running()).await
+        unfinished::list(&self.store, self.queue.running()).await
     }
 
     /// Returns the status of each CID, in the order of `cids`.

@@ -1,17 +1,10 @@
-//! The pins that this peer must have, but has not completed. Gateways ask for them frequently while clients list pin
-//! requests. They are therefore kept in memory, and each request reads only the rows that have changed since the
-//! previous request.
+//! Lists the incomplete copies with their pins, for gateways before 0.6.0.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-
-use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_proto::connector::UnfinishedPin;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{Pin, PinOptions};
 use prost::Message as _;
-use tokio::sync::Mutex;
 
 use super::running::{Attempt, RunningAttempts};
 use super::{PAGE, info};
@@ -24,52 +17,23 @@ const MAX_PINS: usize = 10_000;
 /// Maximum size of the list, which must fit into one message.
 const MAX_BYTES: usize = MAX_MESSAGE_BYTES - 64 * 1024;
 
-/// The list of unfinished pins, shared by all clones.
-#[derive(Clone, Default)]
-pub struct UnfinishedPins(Arc<Mutex<Option<Kept>>>);
-
-struct Kept {
-    /// Number of the last status change that `pins` contains.
-    change: u64,
-    pins: HashMap<CidBytes, UnfinishedPin>,
-}
-
-impl UnfinishedPins {
-    /// Returns the list, or `None` if it exceeds [`MAX_PINS`] or [`MAX_BYTES`].
-    pub async fn list(&self, store: &Store, running: &RunningAttempts) -> Result<Option<Vec<UnfinishedPin>>> {
-        let mut kept = self.0.lock().await;
-        let unfinished = [TrackerStatus::PinQueued, TrackerStatus::PinError, TrackerStatus::UnexpectedlyUnpinned];
-        if unfinished.map(|status| store.counts().of(status)).iter().sum::<u64>() > MAX_PINS as u64 {
-            *kept = None;
-            return Ok(None);
-        }
-        let changes = store.status_changes();
-        // Get the number of the latest change before reading the rows, because they may lack later changes.
-        let latest = *changes.latest().borrow();
-        // If this future is dropped, the next request reads all pins again.
-        let known = kept.take().and_then(|known| Some((changes.since(known.change, MAX_PINS)?, known.pins)));
-        let (cids, change, mut pins) = match known {
-            Some(((cids, next), pins)) if next >= latest => (cids, next, pins),
-            Some(_) | None => (store.unfinished(MAX_PINS + 1).await?, latest, HashMap::new()),
-        };
-        // Read the pins in parts, because their options can be large.
-        for cids in cids.chunks(PAGE) {
-            let items = store.get(cids).await?;
-            for (cid, attempt) in cids.iter().zip(running.get(cids.iter())) {
-                match items.get(cid).filter(|item| item.pending == Some(Operation::Pin)) {
-                    Some(item) => drop(pins.insert(cid.clone(), unfinished_pin(item, attempt.as_ref()))),
-                    None => drop(pins.remove(cid)),
-                }
-            }
-        }
-        let bytes: usize = pins.values().map(|pin| pin.encoded_len()).sum();
-        if pins.len() > MAX_PINS || bytes > MAX_BYTES {
-            return Ok(None);
-        }
-        let list: Vec<UnfinishedPin> = pins.values().cloned().collect();
-        *kept = Some(Kept { change, pins });
-        Ok(Some(list))
+/// Returns `None` if the list exceeds [`MAX_PINS`] or [`MAX_BYTES`].
+pub async fn list(store: &Store, running: &RunningAttempts) -> Result<Option<Vec<UnfinishedPin>>> {
+    let cids: Vec<CidBytes> = store.incomplete(MAX_PINS + 1).await?.into_iter().map(|row| row.cid).collect();
+    if cids.len() > MAX_PINS {
+        return Ok(None);
     }
+    let mut pins = Vec::new();
+    // Read the pins in parts, because their options can be large.
+    for cids in cids.chunks(PAGE) {
+        let items = store.get(cids).await?;
+        for (cid, attempt) in cids.iter().zip(running.get(cids.iter())) {
+            let item = items.get(cid).filter(|item| item.pending == Some(Operation::Pin));
+            pins.extend(item.map(|item| unfinished_pin(item, attempt.as_ref())));
+        }
+    }
+    let bytes: usize = pins.iter().map(UnfinishedPin::encoded_len).sum();
+    Ok((bytes <= MAX_BYTES).then_some(pins))
 }
 
 fn unfinished_pin(item: &Item, running: Option<&Attempt>) -> UnfinishedPin {
@@ -87,6 +51,7 @@ fn unfinished_pin(item: &Item, running: Option<&Attempt>) -> UnfinishedPin {
 
 #[cfg(test)]
 mod tests {
+    use pinfold_common::model::status::TrackerStatus;
     use pinfold_common::shutdown::Shutdown;
 
     use super::*;
@@ -112,10 +77,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(folder.path(), Policy::UNLIMITED, Shutdown::new()).await.unwrap();
         let running = RunningAttempts::new(store.status_changes().clone());
-        let unfinished = UnfinishedPins::default();
         // The status of each unfinished pin, or `None` if there are too many.
         let listed = async || {
-            let list = unfinished.list(&store, &running).await.unwrap()?;
+            let list = list(&store, &running).await.unwrap()?;
             let status = |pin: &UnfinishedPin| TrackerStatus::from_proto(pin.status);
             let mut statuses: Vec<(u32, TrackerStatus)> =
                 list.iter().map(|pin| (number(&pin.pin.as_ref().unwrap().cid), status(pin))).collect();
@@ -155,7 +119,6 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(folder.path(), Policy::UNLIMITED, Shutdown::new()).await.unwrap();
         let running = RunningAttempts::new(store.status_changes().clone());
-        let unfinished = UnfinishedPins::default();
         let follow = async |cids: std::ops::Range<u32>| {
             let pin = |cid: u32| {
                 let allocations = vec![OWN.to_vec(), vec![0; MAX_MESSAGE_BYTES / 4]];
@@ -163,7 +126,7 @@ mod tests {
             };
             let changes = cids.map(|cid| Change::Put(PinsetEntry::of(&pin(cid), &OWN.into()))).collect();
             store.follow(changes, None, ChangeOrigin::Log).await.unwrap();
-            unfinished.list(&store, &running).await.unwrap().map(|pins| pins.len())
+            list(&store, &running).await.unwrap().map(|pins| pins.len())
         };
         assert_eq!(follow(0..3).await, Some(3));
         assert_eq!(follow(3..4).await, None);

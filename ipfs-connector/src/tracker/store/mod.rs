@@ -101,6 +101,24 @@ pub struct IncompleteRow {
     pub reason: Reason,
     pub blocks: u64,
     pub bytes: u64,
+    pub is_scheduled: bool,
+}
+
+impl IncompleteRow {
+    /// `None` unless [`Store::incomplete`] would list the item.
+    pub fn of(item: &Item) -> Option<IncompleteRow> {
+        let is_scheduled = item.next_try_ms.is_some();
+        let is_listed =
+            item.pending == Some(Operation::Pin) && (is_scheduled || item.status != TrackerStatus::PinQueued);
+        is_listed.then(|| IncompleteRow {
+            cid: item.cid.clone(),
+            attempts: item.attempts,
+            reason: item.reason,
+            blocks: item.fetched.blocks,
+            bytes: item.fetched.bytes,
+            is_scheduled,
+        })
+    }
 }
 
 /// The result of one call of [`Store::sweep`].
@@ -436,12 +454,6 @@ impl Store {
     pub async fn newest_due(&self, class: PriorityClass, now_ms: i64, limit: usize) -> Result<Vec<Item>> {
         let mut connection = self.reader().await?;
         rows::newest_due(&mut connection, class, now_ms, limit).await
-    }
-
-    /// Returns CIDs that the IPFS node must pin but has not pinned yet, in no particular order.
-    pub async fn unfinished(&self, limit: usize) -> Result<Vec<CidBytes>> {
-        let mut connection = self.reader().await?;
-        rows::unfinished(&mut connection, limit).await
     }
 
     /// Returns the copies that are not complete, the failed ones first.

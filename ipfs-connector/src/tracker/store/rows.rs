@@ -256,21 +256,11 @@ pub(super) async fn newest_due(
     rows.iter().map(item).collect()
 }
 
-/// Returns CIDs that the IPFS node must pin but has not pinned yet: scheduled pins, and failed pins without a further
-/// attempt.
-pub(super) async fn unfinished(connection: &mut SqliteConnection, limit: usize) -> Result<Vec<CidBytes>> {
-    let sql = "SELECT cid FROM items INDEXED BY items_planned WHERE next_try IS NOT NULL AND todo = ?1 \
-               UNION ALL SELECT cid FROM items INDEXED BY items_in_error \
-               WHERE status & 4108 <> 0 AND status <> 8 AND next_try IS NULL LIMIT +?2";
-    let query = sqlx::query_scalar(sql).bind(Operation::Pin.number()).bind(limit as i64);
-    query.fetch_all(connection).await.map(CidBytes::from_list).map_err(store_error("read unfinished pins"))
-}
-
 /// Returns the failed pins, followed by the queued ones (status 512).
 pub(super) async fn incomplete(connection: &mut SqliteConnection, limit: usize) -> Result<Vec<IncompleteRow>> {
-    let sql = "SELECT cid, attempts, reason, blocks, bytes FROM items INDEXED BY items_in_error \
+    let sql = "SELECT cid, attempts, reason, blocks, bytes, next_try FROM items INDEXED BY items_in_error \
                WHERE status & 4108 <> 0 AND todo = ?1 \
-               UNION ALL SELECT cid, attempts, reason, blocks, bytes FROM items INDEXED BY items_planned \
+               UNION ALL SELECT cid, attempts, reason, blocks, bytes, next_try FROM items INDEXED BY items_planned \
                WHERE next_try IS NOT NULL AND todo = ?1 AND status = 512 LIMIT +?2";
     let query = sqlx::query(sql).bind(Operation::Pin.number()).bind(limit as i64);
     let rows = query.fetch_all(connection).await.map_err(store_error("read incomplete copies"))?;
@@ -280,6 +270,7 @@ pub(super) async fn incomplete(connection: &mut SqliteConnection, limit: usize) 
         reason: reason(row.get(2)),
         blocks: unsigned(row.get(3)),
         bytes: unsigned(row.get(4)),
+        is_scheduled: row.get::<Option<i64>, _>(5).is_some(),
     };
     Ok(rows.iter().map(incomplete).collect())
 }
