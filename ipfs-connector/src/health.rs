@@ -40,6 +40,8 @@ pub struct State {
     pub suspects_disk: bool,
     /// Which disk has failed, and how.
     pub disk_failure: Option<String>,
+    /// Why the blocks cannot even be read: their disk has failed or is absent.
+    pub unreadable: Option<String>,
     pub gc_mode: GcMode,
 }
 
@@ -159,6 +161,10 @@ impl Health {
             state.suspects_disk &= failure.is_some();
             std::mem::replace(&mut state.disk_failure, failure.clone()) != failure
         });
+    }
+
+    pub fn set_unreadable(&self, why: Option<String>) {
+        self.state.send_if_modified(|state| std::mem::replace(&mut state.unreadable, why.clone()) != why);
     }
 
     pub fn end_refusal(&self) {

@@ -30,7 +30,8 @@ const MAX_PARTS: usize = 12;
 /// Maximum number of metadata entries in one search. Each adds a condition to the SQL statement.
 const MAX_METADATA: usize = 100;
 /// The statuses that replicas can have.
-const REPORTED: [TrackerStatus; 9] = [
+const REPORTED: [TrackerStatus; 10] = [
+    TrackerStatus::ClusterError,
     TrackerStatus::PinError,
     TrackerStatus::UnpinError,
     TrackerStatus::Pinned,

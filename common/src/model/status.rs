@@ -142,6 +142,9 @@ pub fn explanation(status: TrackerStatus, reason: types::Reason, has_next_try: b
         TrackerStatus::Unpinned => return "The cluster has not pinned the content on this peer.".to_owned(),
         TrackerStatus::Sharded => return "The content is sharded: its shards have pins of their own.".to_owned(),
         TrackerStatus::Remote => "The pin belongs to other peers; the copy on this peer has not been unpinned yet.",
+        TrackerStatus::ClusterError if reason == types::Reason::NodeDown => {
+            return "The copy cannot be read, because the disk of this peer has failed or is absent.".to_owned();
+        }
         TrackerStatus::ClusterError => return "This peer did not respond: it is down or unreachable.".to_owned(),
         TrackerStatus::Undefined => return "The status is unknown.".to_owned(),
         TrackerStatus::PinQueued => "The content is queued for pinning.",

@@ -44,7 +44,8 @@ const MAX_SILENCE: Duration = Duration::from_secs(1);
 const UPDATE_DELAY: Duration = Duration::from_millis(300);
 /// The statuses of pins that this peer has or needs.
 const REPORTED: Filter = Filter(
-    TrackerStatus::PinError.bit()
+    TrackerStatus::ClusterError.bit()
+        | TrackerStatus::PinError.bit()
         | TrackerStatus::UnpinError.bit()
         | TrackerStatus::Pinned.bit()
         | TrackerStatus::Pinning.bit()

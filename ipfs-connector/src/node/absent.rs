@@ -57,6 +57,10 @@ impl IpfsNode for AbsentNode {
         Capabilities { dials_peers: false, answers_at_once: true }
     }
 
+    fn absence(&self) -> Option<String> {
+        Some(self.why.clone())
+    }
+
     async fn id(&self) -> Result<NodeId> {
         self.down()
     }

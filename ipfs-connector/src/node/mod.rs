@@ -90,6 +90,11 @@ pub trait IpfsNode: Send + Sync + 'static {
         None
     }
 
+    /// Why the connector runs without the node.
+    fn absence(&self) -> Option<String> {
+        None
+    }
+
     /// The maintenance that the node does, for operators.
     fn workers(&self) -> Vec<Worker>;
 

@@ -19,13 +19,20 @@ pub struct Context {
     own: Arc<[u8]>,
     /// The error to show for queued pins if the node is down.
     node_down: Option<String>,
+    /// The error to show for complete copies if their disk cannot be read.
+    unreadable: Option<String>,
     now: Time,
 }
 
 impl Context {
     pub fn new(own: Arc<[u8]>, node: &State) -> Context {
         let node_down = (node.up == Some(false)).then(|| format!("the IPFS node is down: {}", node.error));
-        Context { own, node_down, now: Timestamp::now().into() }
+        Context { own, node_down, unreadable: node.unreadable.clone(), now: Timestamp::now().into() }
+    }
+
+    /// Nobody knows whether a copy on a disk that cannot be read is still complete.
+    pub fn shown(&self, status: TrackerStatus) -> TrackerStatus {
+        if status == TrackerStatus::Pinned && self.unreadable.is_some() { TrackerStatus::ClusterError } else { status }
     }
 }
 
@@ -58,13 +65,14 @@ pub fn status(item: &Item, running: Option<&Attempt>) -> TrackerStatus {
 }
 
 pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> PinInfo {
-    let status = status(item, running.as_ref());
+    let status = context.shown(status(item, running.as_ref()));
     // If the stored pin cannot be decoded, the name is left empty.
     let pin = types::Pin::decode(item.pin.as_slice()).unwrap_or_default();
     let is_labelled_per_user = has_several_labels(&pin);
     let fetched_blocks = running.as_ref().map_or(0, |running| running.fetched.blocks).max(item.fetched.blocks);
     let wants_root = status != TrackerStatus::Remote || item.keeps_only_root();
-    let has_root = (wants_root && has_both_modes(&pin)).then(|| item.is_complete() || fetched_blocks > 0);
+    let has_root = (wants_root && context.unreadable.is_none() && has_both_modes(&pin))
+        .then(|| item.is_complete() || fetched_blocks > 0);
     let options = pin.options.unwrap_or_default();
     let created = pin.timestamp.unwrap_or_default();
     let mut info = PinInfo {
@@ -105,6 +113,10 @@ pub fn pin_info(item: &Item, running: Option<Attempt>, context: &Context) -> Pin
             info.blocks = running.fetched.blocks;
             info.bytes = running.fetched.bytes;
             info.last_block = running.fetched.last_block_ms.map(time);
+        }
+        None if status == TrackerStatus::ClusterError => {
+            info.reason = Reason::NodeDown as i32;
+            info.error = context.unreadable.clone().unwrap_or_default();
         }
         None => {
             let waits =

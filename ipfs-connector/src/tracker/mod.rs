@@ -157,7 +157,7 @@ impl Tracker {
         items
             .iter()
             .zip(running)
-            .filter(|(item, running)| filter.matches(info::status(item, running.as_ref())))
+            .filter(|(item, running)| filter.matches(context.shown(info::status(item, running.as_ref()))))
             .map(|(item, running)| info::pin_info(item, running, &context))
             .collect()
     }

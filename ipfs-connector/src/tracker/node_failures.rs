@@ -1,5 +1,6 @@
 //! Updates the search indexes when the IPFS node goes down or comes back. This changes the status of every queued
-//! operation without a write to the tracker's table, so the indexes would not notice it otherwise.
+//! operation, or with a failed disk of every copy, without a write to the tracker's table. The indexes would not notice it
+//! otherwise.
 
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::shutdown::Shutdown;
@@ -11,16 +12,20 @@ use crate::tracker::store::Store;
 pub async fn watch(store: Store, health: Health, shutdown: Shutdown) {
     let mut states = health.subscribe();
     let mut was_down = states.borrow_and_update().up == Some(false);
+    let mut was_unreadable = false;
+    states.mark_changed();
     let work = async {
         // The channel never closes, because `health` owns its sender.
         while states.changed().await.is_ok() {
             let is_down = states.borrow_and_update().up == Some(false);
             let waiting =
                 [TrackerStatus::PinQueued, TrackerStatus::UnpinQueued].map(|status| store.counts().of(status));
-            if is_down != was_down && waiting != [0, 0] {
+            let is_unreadable = states.borrow().unreadable.is_some();
+            if (is_down != was_down && waiting != [0, 0]) || is_unreadable != was_unreadable {
                 store.status_changes().forget();
             }
             was_down = is_down;
+            was_unreadable = is_unreadable;
         }
     };
     shutdown.race(work).await;

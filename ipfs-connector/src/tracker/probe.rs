@@ -12,7 +12,7 @@ use pinfold_common::shutdown::Shutdown;
 use tokio::time::Instant;
 
 use super::identity::NodeIdentity;
-use crate::disks::Disks;
+use crate::disks::{Disks, Fault};
 use crate::health::{Health, blames_disk};
 use crate::node::{Block, Blocks, IpfsNode, NodeError, NodeId};
 
@@ -46,6 +46,8 @@ impl Probe {
         loop {
             let Some(disk_failure) = shutdown.race(self.disk_failure()).await else { return };
             self.health.set_disk_failure(disk_failure.clone());
+            self.health
+                .set_unreadable(self.node.absence().or(disk_failure.clone().filter(|why| !self.is_read_only(why))));
             let asked_at = Instant::now();
             let asking =
                 async { disk_failure.map_or(Ok(()), |why| Err(NodeError::Down(why))).and(self.node.id().await) };
@@ -74,6 +76,13 @@ impl Probe {
             if shutdown.race(pause).await.is_none() {
                 return;
             }
+        }
+    }
+
+    fn is_read_only(&self, disk_failure: &str) -> bool {
+        match self.disks.failure() {
+            Some(failure) => failure.fault == Fault::ReadOnly,
+            None => disk_failure.to_lowercase().contains("read-only"),
         }
     }
 

@@ -300,6 +300,7 @@ fn advice(status: TrackerStatus, reason: Reason) -> &'static str {
         Reason::Stalled => {
             "start an IPFS node that has the missing blocks, then run `ctl recover <cid>`; received blocks are kept"
         }
+        Reason::NodeDown if status == TrackerStatus::ClusterError => "`ctl health` says what to do about the disk",
         Reason::NodeDown => "start the IPFS node of that peer; pinning then resumes",
         Reason::NodeTimeout => "check the load and the log of that IPFS node; retries are automatic",
         Reason::DiskFull => {

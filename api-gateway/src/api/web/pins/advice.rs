@@ -19,6 +19,9 @@ pub fn advice(peer: &PeerStatus) -> &'static str {
         Reason::Stalled => {
             "Start an IPFS node that has the missing blocks, then retry. Blocks that have arrived are kept."
         }
+        Reason::NodeDown if status_of(peer) == TrackerStatus::ClusterError => {
+            "The Overview says what to do about the disk."
+        }
         Reason::NodeDown => "Start the IPFS node of this peer. Copying then continues.",
         Reason::NodeTimeout => "Check the load and the log of this peer's IPFS node. Retries are automatic.",
         Reason::DiskFull => "Free disk space on this peer, or add another peer. Retries are automatic.",
