@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use pinfold_common::model::copies::{Purpose, enough};
+use pinfold_common::model::copies::{CopyState, Count, Purpose};
 use pinfold_common::model::request::Needs;
 use pinfold_common::model::requests::Requests;
 use pinfold_proto::connector::holdings_reply::Answer;
@@ -61,7 +61,7 @@ async fn count_missing(
     let holders = Holders::new(peers, &Default::default());
     let live = holders.live().count();
     let mut missing: Vec<usize> =
-        awaited.iter().map(|awaited| enough(awaited.min_copies, Purpose::Succession, live)).collect();
+        awaited.iter().map(|awaited| Count::of(awaited.min_copies, Purpose::Succession, vec![CopyState::Unknown; live]).needed).collect();
     let pins: Vec<&Pin> = awaited.iter().map(|awaited| awaited.pin).collect();
     for peer in peers.storing().map(|row| row.peer_id()) {
         let open: Vec<usize> = (0..pins.len()).filter(|at| missing[*at] > 0 && is_holder(pins[*at], peer)).collect();

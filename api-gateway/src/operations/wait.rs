@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pinfold_common::model::copies::{CopyState, Count, Purpose, min_factor};
 use pinfold_common::model::requests::is_direct;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::model::viewer::part_of_user;
@@ -68,12 +69,8 @@ impl Operations {
 /// Whether the minimum number of peers has pinned the content. A minimum of -1 stands for all peers. If `statuses` is
 /// empty, the peers are not known yet.
 pub(super) fn has_enough_copies(pin: &types::Pin, statuses: &[TrackerStatus]) -> bool {
-    let minimum = pin.options.as_ref().map_or(0, |options| options.replication_factor_min);
-    let copies = statuses.iter().filter(|status| **status == TrackerStatus::Pinned).count();
-    match usize::try_from(minimum) {
-        Ok(minimum) => copies >= minimum.max(1),
-        Err(_) => copies > 0 && copies == statuses.len(),
-    }
+    let count = Count::of(min_factor(pin), Purpose::Protection, statuses.iter().copied().map(CopyState::of));
+    count.complete > 0 && count.is_enough()
 }
 
 fn has_no_copy(statuses: &[TrackerStatus]) -> bool {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pinfold_common::formats::json::FoundPinWriter;
 use pinfold_common::ids;
+use pinfold_common::model::copies::{CopyState, Count, Purpose};
 use pinfold_common::model::status::{TrackerStatus, reason_name};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::pin_event::Kind;
@@ -113,13 +114,9 @@ fn text(event: &api::PinEvent, now: Timestamp) -> Outcome<String> {
 }
 
 fn copies(found: &api::FoundPin, options: &types::PinOptions) -> String {
-    let complete = found.peers.iter().filter(|peer| is_pinned(peer)).count();
-    let needed = usize::try_from(options.replication_factor_min).unwrap_or(found.peers.len()).max(complete);
-    format!("{complete} of {}", count(needed, "copy"))
-}
-
-fn is_pinned(peer: &api::PeerStatus) -> bool {
-    TrackerStatus::from_proto(peer.status) == TrackerStatus::Pinned
+    let states = found.peers.iter().map(|peer| CopyState::of(TrackerStatus::from_proto(peer.status)));
+    let Count { complete, needed, .. } = Count::of(options.replication_factor_min, Purpose::Protection, states);
+    format!("{complete} of {}", count(needed.max(complete), "copy"))
 }
 
 fn is_queued(peer: &api::PeerStatus) -> bool {

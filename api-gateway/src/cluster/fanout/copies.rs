@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use futures::future::join_all;
-use pinfold_common::model::copies::{Purpose, enough};
+use pinfold_common::model::copies::{CopyState, Count, Purpose};
 use pinfold_common::model::peerset::{PeerInfo, PeerState};
 use pinfold_common::model::status::{TrackerStatus, explanation};
 use pinfold_common::time::Timestamp;
@@ -179,7 +179,7 @@ pub fn combine(pin: &types::Pin, holders: &[Option<Progress>]) -> Progress {
     let with = |wanted: Progress| holders.iter().filter(|progress| **progress == Some(wanted)).count();
     let answering = holders.iter().flatten().count();
     let min_factor = pin.options.as_ref().map_or(-1, |options| options.replication_factor_min);
-    let needed = enough(min_factor, Purpose::Acknowledgement, holders.len());
+    let needed = Count::of(min_factor, Purpose::Acknowledgement, vec![CopyState::Unknown; holders.len()]).needed;
     let copies = with(Progress::Pinned);
     if copies > 0 && (copies >= needed || copies == answering) {
         Progress::Pinned

@@ -2,7 +2,7 @@
 //!
 //! Connectors report only the copies that are not complete. Every other copy on an available peer therefore counts.
 
-use pinfold_common::model::copies::{Purpose, enough};
+use pinfold_common::model::copies::{CopyState, Count, Purpose, min_factor};
 use pinfold_proto::connector::incomplete_copy::State;
 use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::{monitor, types};
@@ -58,10 +58,11 @@ pub fn judge(pin: &types::Pin, holders: &Holders, reports: &[Report]) -> Judgeme
         Some(_) => available().filter(|peer| holders.state_of(peer) != HolderState::IpfsDown).collect(),
         None => holders.live().collect(),
     };
-    let min_factor = pin.options.as_ref().map_or(-1, |options| options.replication_factor_min);
-    let needed = enough(min_factor, Purpose::Protection, working.len());
-    let is_short =
-        |counts: &dyn Fn(Option<State>) -> bool| working.iter().filter(|peer| counts(state_of(peer))).count() < needed;
+    let is_short = |counts: &dyn Fn(Option<State>) -> bool| {
+        let state =
+            |peer: &&PeerBytes| if counts(state_of(peer)) { CopyState::Complete } else { CopyState::Incomplete };
+        Count::of(min_factor(pin), Purpose::Protection, working.iter().map(state)).is_short()
+    };
     let is_stuck = reports.iter().any(|report| report.is_stuck && named.contains(&&report.peer));
     let has_failures = is_stuck || is_short(&|state| state.is_none_or(|state| state == State::Pending));
     let too_few = if has_failures { Shortage::TooFew } else { Shortage::Copying };

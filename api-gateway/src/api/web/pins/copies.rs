@@ -1,5 +1,6 @@
 //! Summarises the copies of a pin. Pure functions.
 
+use pinfold_common::model::copies::{CopyState, Count, Purpose};
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::api::{FoundPin, PeerStatus};
 use pinfold_proto::types;
@@ -41,12 +42,15 @@ pub fn summary(found: &FoundPin) -> (Tone, String) {
         return (Tone::Plain, "being removed".to_owned());
     }
     let peers = wanted(found.pin.as_ref(), &found.peers);
-    let complete = peers.iter().filter(|peer| status_of(peer) == TrackerStatus::Pinned).count();
-    let all = peers.len();
+    let states = peers.iter().map(|peer| CopyState::of(status_of(peer)));
+    let Count { complete, unknown, needed: all } = Count::of(-1, Purpose::Protection, states);
     if complete == all {
         return (if all == 0 { Tone::Warning } else { Tone::Good }, count(all as u64, "copy"));
     }
-    let text = format!("{complete} of {}", count(all as u64, "copy"));
+    let mut text = format!("{complete} of {}", count(all as u64, "copy"));
+    if unknown > 0 {
+        text += &format!(", {unknown} unknown");
+    }
     match peers.iter().map(|peer| label(status_of(peer)).0).max() {
         // One copy is enough to read the content.
         Some(Tone::Bad) if complete > 0 => (Tone::Warning, text),
@@ -70,7 +74,7 @@ mod tests {
         assert_eq!(of(&[Pinned, Pinned]), (Tone::Good, "2 copies".to_owned()));
         assert_eq!(of(&[Pinned, Pinning]), (Tone::Plain, "1 of 2 copies".to_owned()));
         assert_eq!(of(&[Pinned, PinError]), (Tone::Warning, "1 of 2 copies".to_owned()));
-        assert_eq!(of(&[Pinned, ClusterError]).0, Tone::Warning);
+        assert_eq!(of(&[Pinned, ClusterError]), (Tone::Warning, "1 of 2 copies, 1 unknown".to_owned()));
         assert_eq!([of(&[ClusterError]).0, of(&[PinError, Pinning]).0], [Tone::Bad, Tone::Bad]);
         assert_eq!(summary(&FoundPin { unpinned: true, ..FoundPin::default() }).1, "being removed");
     }
