@@ -415,6 +415,7 @@ async fn serve_member(
         own,
         own_bytes: own.into(),
         successions: Default::default(),
+        copies: Default::default(),
         quota_turn: Default::default(),
         credits: Default::default(),
         node_id: member.node_id,

@@ -10,7 +10,7 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::connector::measure_reply::Size;
-use pinfold_proto::connector::{Held, HoldingsCall, IncompleteCall, IncompleteReply, LacksCall, MeasureCall};
+use pinfold_proto::connector::{Held, HoldingsCall, LacksCall, MeasureCall};
 use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types;
 use tonic::transport::Channel;
@@ -21,9 +21,6 @@ use crate::pinset::PeerTable;
 /// Deadline for a connector's answer about one page of pins. The connector may have to ask its IPFS node about each
 /// pin.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
-
-/// Deadline for a connector's list of incomplete copies. It is short, because health reports wait for it.
-const INCOMPLETE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// What a peer must know before it confirms a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,18 +104,6 @@ fn check_count(answers: usize, questions: usize) -> Result<()> {
         return Err(Error::internal(format!("the connector sent {answers} answers for {questions} pins")));
     }
     Ok(())
-}
-
-/// Asks a peer which of its copies are not complete, once it has processed the log up to `min_index`.
-pub async fn incomplete(
-    cluster: &Cluster,
-    peers: &PeerTable,
-    peer: &PeerBytes,
-    min_index: u64,
-) -> Result<IncompleteReply> {
-    let mut client = client(cluster, peers, peer)?;
-    let asked = client.incomplete(IncompleteCall { min_index, ..IncompleteCall::default() });
-    call("ask the connector for its incomplete copies", INCOMPLETE_DEADLINE, asked).await
 }
 
 /// Asks a peer whether it holds each of these pins. Returns one answer per pin, in order.

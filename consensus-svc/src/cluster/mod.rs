@@ -8,6 +8,7 @@ pub mod holdings;
 mod leader;
 mod leader_calls;
 pub mod successions;
+pub mod view;
 mod whole_requests;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub struct Cluster {
     pub channels: Channels,
     pub leadership: watch::Receiver<Leadership>,
     pub successions: Successions,
+    pub copies: view::CopyView,
     /// Locked while the leader admits what counts against a quota, so that each decision sees the earlier ones.
     pub quota_turn: tokio::sync::Mutex<()>,
     pub credits: crate::cluster::credits::Credits,

@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
-use pinfold_proto::connector::IncompleteReply;
 use pinfold_proto::connector::incomplete_copy::State;
 use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::{monitor, types};
@@ -17,10 +16,10 @@ use tokio::time::Instant;
 use super::Repin;
 use super::plan::copies::{self, Report, Shortage};
 use super::plan::moves::{self, Need};
-use super::plan::progress::{self, Advance, Backlog};
+use super::plan::progress::{Backlog, STALL};
 use super::plan::{Holders, factors};
 use super::walk::{PAGE, PinWalk, Relation};
-use crate::cluster::holdings;
+use crate::cluster::view::{self, Patience};
 use crate::pinset::PeerTable;
 use crate::store::Result;
 
@@ -79,7 +78,7 @@ pub struct Counted {
     /// Whether there were too many pins to read all of them, or a connector did not answer. The numbers may then be too
     /// low.
     pub is_partial: bool,
-    /// The peers whose connectors did not answer, or not in full.
+    /// The peers whose connectors did not answer, or not in full, or whose IPFS nodes do not work.
     pub uncounted_peers: Vec<PeerBytes>,
     /// Index of the last log entry that these numbers include.
     pub index: u64,
@@ -138,45 +137,8 @@ impl Counted {
 pub(super) struct Counter {
     /// The last result, and the time until which it is reused.
     latest: Option<(Instant, Arc<Counted>)>,
-    /// The last answer of each connector. A copy does not count again just because its peer has become silent.
-    answers: HashMap<PeerBytes, Answered>,
     repairs: Backlog,
     spreading: Backlog,
-}
-
-#[derive(Default)]
-struct Answered {
-    reply: IncompleteReply,
-    advance: Advance,
-}
-
-impl Counter {
-    /// The incomplete copies by CID.
-    fn reports(&self) -> HashMap<CidBytes, Vec<Report>> {
-        let mut reports: HashMap<CidBytes, Vec<Report>> = HashMap::new();
-        for (peer, answered) in &self.answers {
-            let has_peer_stalled = answered.advance.has_stalled(Instant::now().into_std());
-            for copy in &answered.reply.copies {
-                let report = Report {
-                    peer: peer.clone(),
-                    state: copy.state(),
-                    is_stuck: copy.stuck,
-                    bytes: copy.bytes,
-                    has_peer_stalled,
-                };
-                reports.entry(copy.cid().clone()).or_default().push(report);
-            }
-        }
-        reports
-    }
-
-    fn record(&mut self, peer: &PeerBytes, reply: IncompleteReply) {
-        let answered = self.answers.entry(peer.clone()).or_default();
-        // A node that is down is a problem of its own.
-        let has_advanced = reply.node_down || progress::has_advanced(&answered.reply, &reply);
-        answered.advance.observe(has_advanced, Instant::now().into_std());
-        answered.reply = reply;
-    }
 }
 
 impl Repin {
@@ -191,11 +153,11 @@ impl Repin {
         let facts = self.cluster.state.facts();
         let index = self.cluster.state.applied_index();
         let holders = self.holders(&facts.peers);
-        let uncounted_peers = self.ask_connectors(&mut counter, &facts.peers, &holders, index).await;
+        let uncounted_peers = self.update_view(&facts.peers, &holders, index).await;
         let started = Instant::now();
         let mut counted =
             Counted { index, is_partial: !uncounted_peers.is_empty(), uncounted_peers, ..Counted::default() };
-        self.count(&mut counted, &holders, &counter.reports()).await?;
+        self.count(&mut counted, &holders, &self.reports(&facts.peers)).await?;
         let now = Instant::now().into_std();
         let spreadable = self.spread().unwrap_or_default().spreadable;
         counted.has_repair_stalled = counter.repairs.observe(counted.awaiting_repair, counted.on_their_way, now);
@@ -209,33 +171,40 @@ impl Repin {
         Ok(counted)
     }
 
-    /// Asks all available peers for their incomplete copies. Returns those that have not sent a complete list.
-    async fn ask_connectors(
-        &self,
-        counter: &mut Counter,
-        peers: &PeerTable,
-        holders: &Holders,
-        index: u64,
-    ) -> Vec<PeerBytes> {
-        counter.answers.retain(|peer, _| holders.state_of(peer).has_copies());
-        if self.cluster.state.pin_count() == 0 {
-            counter.answers.clear();
-            return Vec::new();
+    /// Updates the view for all available peers. Returns those that have not confirmed their other copies.
+    async fn update_view(&self, peers: &PeerTable, holders: &Holders, index: u64) -> Vec<PeerBytes> {
+        let has_pins = self.cluster.state.pin_count() > 0;
+        let is_asked = |peer: &PeerBytes| has_pins && holders.state_of(peer).has_copies();
+        self.cluster.copies.retain(is_asked);
+        let ask = async |peer: &PeerBytes| {
+            let list = view::update(&self.cluster, peers, peer, index, Patience::Full).await;
+            (!list.is_ok_and(|list| list.confirms(index))).then(|| peer.clone())
+        };
+        let mut questions = Vec::new();
+        for peer in peers.members().map(|row| row.peer_id()).filter(|peer| is_asked(peer)) {
+            questions.push(ask(peer));
         }
-        let available = peers.members().map(|row| row.peer_id()).filter(|peer| holders.state_of(peer).has_copies());
-        let asked =
-            available.map(|peer| async move { (peer, holdings::incomplete(&self.cluster, peers, peer, index).await) });
-        let mut uncounted = Vec::new();
-        for (peer, answer) in join_all(asked).await {
-            if !answer.as_ref().is_ok_and(|answer| !answer.more) {
-                uncounted.push(peer.clone());
-            }
-            match answer {
-                Ok(answer) => counter.record(peer, answer),
-                Err(error) => tracing::debug!(%error, "cannot ask a connector for its incomplete copies"),
+        join_all(questions).await.into_iter().flatten().collect()
+    }
+
+    /// The incomplete copies by CID.
+    fn reports(&self, peers: &PeerTable) -> HashMap<CidBytes, Vec<Report>> {
+        let mut reports: HashMap<CidBytes, Vec<Report>> = HashMap::new();
+        for peer in peers.members().map(|row| row.peer_id()) {
+            let Some(list) = self.cluster.copies.last(peer) else { continue };
+            let has_peer_stalled = list.advanced_at.elapsed() >= STALL;
+            for (cid, copy) in list.copies.iter() {
+                let report = Report {
+                    peer: peer.clone(),
+                    state: copy.state(),
+                    is_stuck: copy.stuck,
+                    bytes: copy.bytes,
+                    has_peer_stalled,
+                };
+                reports.entry(cid.clone()).or_default().push(report);
             }
         }
-        uncounted
+        reports
     }
 
     async fn count(

@@ -17,7 +17,6 @@ use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::model::zone;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::{Error, Result};
-use pinfold_proto::connector::IncompleteReply;
 use pinfold_proto::connector::incomplete_copy::State as CopyState;
 use pinfold_proto::consensus::membership_client::MembershipClient;
 use pinfold_proto::consensus::standing_client::StandingClient;
@@ -30,7 +29,7 @@ use pinfold_proto::types::{Outage, Peer, Placed, SurvivalCall, SurvivalReply};
 use tokio::time::{Instant, timeout};
 
 use self::outages::{IncompletePin, MAX_NAMED, Member, Situation};
-use crate::cluster::holdings;
+use crate::cluster::view::{self, List, Patience};
 use crate::cluster::{Cluster, unreadable};
 use crate::pinset::census::Census;
 use crate::pinset::{PeerTable, machine_of};
@@ -117,7 +116,7 @@ async fn ask_members(
     peers: &PeerTable,
     is_ready: bool,
     index: u64,
-) -> Result<(Vec<Member>, Vec<(PeerBytes, IncompleteReply)>)> {
+) -> Result<(Vec<Member>, Vec<(PeerBytes, Arc<List>)>)> {
     let ask = async |row: &Peer| {
         let is_own = row.node_id == cluster.node_id;
         if row.state() == State::Away && !is_own {
@@ -126,7 +125,11 @@ async fn ask_members(
         let follows =
             async { if is_own { standing(cluster, is_ready).await } else { ask_standing(cluster, row).await } };
         let copies = async {
-            if row.witness { None } else { holdings::incomplete(cluster, peers, row.peer_id(), index).await.ok() }
+            if row.witness {
+                None
+            } else {
+                view::update(cluster, peers, row.peer_id(), index, Patience::Full).await.ok()
+            }
         };
         tokio::join!(follows, copies)
     };
@@ -145,7 +148,7 @@ async fn ask_members(
     for (row, (standing, copies)) in peers.members().zip(answers) {
         let follows = standing.ready && !stragglers.contains(row.peer_id());
         let verdict = monitored.verdicts.iter().find(|verdict| verdict.peer_id == row.peer_id);
-        let copies = copies.filter(|copies| !copies.node_down && !verdict.is_some_and(|verdict| verdict.ipfs_down));
+        let copies = copies.filter(|copies| !copies.is_node_down && !verdict.is_some_and(|verdict| verdict.ipfs_down));
         let placed = Placed {
             peer_id: row.peer_id.clone(),
             peername: peers.name(row.peer_id()),
@@ -158,7 +161,7 @@ async fn ask_members(
         };
         members.push(Member {
             placed,
-            has_confirmed: copies.as_ref().is_some_and(|copies| !copies.more),
+            has_confirmed: copies.as_ref().is_some_and(|copies| copies.confirms(index)),
             room_bytes: peers.can_take(row.peer_id()).then(|| sites.room_bytes(row.peer_id())),
             unreachable: PeerBytes::from_list(standing.unreachable),
         });
@@ -196,12 +199,11 @@ async fn ask_standing(cluster: &Cluster, row: &Peer) -> ReadinessReply {
     asked.unwrap_or_default()
 }
 
-async fn incomplete_pins(cluster: &Cluster, lists: Vec<(PeerBytes, IncompleteReply)>) -> Result<Vec<IncompletePin>> {
+async fn incomplete_pins(cluster: &Cluster, lists: Vec<(PeerBytes, Arc<List>)>) -> Result<Vec<IncompletePin>> {
     let mut reports: HashMap<CidBytes, Vec<(PeerBytes, CopyState)>> = HashMap::new();
     for (peer, list) in lists {
-        for copy in list.copies {
-            let state = copy.state();
-            reports.entry(copy.cid.into()).or_default().push((peer.clone(), state));
+        for (cid, copy) in list.copies.iter() {
+            reports.entry(cid.clone()).or_default().push((peer.clone(), copy.state()));
         }
     }
     let cids: Vec<CidBytes> = reports.keys().cloned().collect();

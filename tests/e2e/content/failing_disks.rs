@@ -122,6 +122,37 @@ async fn the_copies_of_a_dead_disk_are_replaced_and_its_peer_goes_on_when_it_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_copy_on_a_dead_disk_counts_nowhere_until_the_disk_is_back() {
+    if !are_met(&DISK) {
+        return;
+    }
+    let outside = tempfile::tempdir().unwrap();
+    let disk = LoopDisk::new(outside.path(), DISK_MIB);
+    let cluster = start_with(2, EMBEDDED, &disk.folder, "1h").await;
+    let cid = upload(&cluster, 0, "replication=2", &[1, 2]).await;
+    settled(&cluster, 0, &cid, 2).await;
+    let failing = cluster.peer(1).peer_id.to_string();
+    let is_found_as = async |status: &str| {
+        let search = ["pin", "ls", "--peer", &failing, "--status", status];
+        cluster.ctl_prints(0, &search).await.contains(&cid)
+    };
+
+    disk.cut_power();
+
+    reports(&cluster.peer(0).folder, "failed-disk", "peer1/ipfs has failed").await;
+    for peer in 0..2 {
+        let health = cluster.run_ctl(peer, &["--enc=json", "health"]).await.1;
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&health).unwrap()["at_least"], true, "{health}");
+    }
+    let explained = cluster.run_ctl(0, &["pin", "explain", &cid]).await.1;
+    assert!(explained.contains("1 complete") && explained.contains("peer1/ipfs has failed"), "{explained}");
+    eventually("the copy in the index", || is_found_as("cluster_error")).await;
+    disk.power_on();
+    until_copy_on(&cluster, 1, &cid).await;
+    eventually("the copy in the index", || is_found_as("pinned")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_hanging_disk_is_a_finding_until_it_goes_on() {
     if !are_met(&DISK) {
         return;
