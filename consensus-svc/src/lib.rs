@@ -13,8 +13,9 @@
 //! - `cluster/`: who leads, how a request reaches the leader (`forwarding.rs`), how a command is committed.
 //! - `coordinator/`: requests to pin and unpin. `allocation/` asks monitors which peers get a pin.
 //! - `completion/` records which pins have been stored, and ends requests that have expired or whose successor is
-//!   complete. `copies.rs` finds that out from the connectors (`cluster/holdings.rs`).
-//! - `names/`: publishes versions, and moves names when `copies.rs` finds them complete.
+//!   complete.
+//! - `copies/` says which pins have enough copies, from the view in `cluster/view/` and by asking their holders.
+//! - `names/`: publishes versions, and moves names when they are complete.
 //! - `membership/`: founding, joining, replacing, draining and removing; guessed addresses, clones and restored
 //!   snapshots; changes of the cluster secret. Raft's configuration follows the peerset.
 //! - `repin/`: detects failed peers, moves their pins, restores the spread, and rebalances. `plan/` decides (pure);

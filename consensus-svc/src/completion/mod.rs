@@ -9,7 +9,7 @@ pub mod expiry;
 mod index;
 mod schedule;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,21 +20,20 @@ use pinfold_common::model::request::{Owner, Succession};
 use pinfold_common::model::requests::Requests;
 use pinfold_common::model::requests::has_both_modes;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_proto::ids::{CidBytes, PeerBytes};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 
 use self::schedule::Schedule;
-use crate::cluster::holdings::{self, Extent};
+use crate::cluster::holdings::Extent;
 use crate::cluster::successions::successors;
 use crate::cluster::{Cluster, unreadable};
 use crate::coordinator::Draft;
 use crate::coordinator::object_users;
 use crate::coordinator::proposal::{self, Proposal};
-use crate::copies::{self, Awaited, is_holder};
+use crate::copies::{Awaited, CopySize, Inquiry};
 use crate::pinset::PeerTable;
 use crate::pinset::owners::{self, Successor};
-use crate::repin::plan::Holders;
 use crate::store::Facts;
 
 /// Number of pins read at once.
@@ -59,8 +58,7 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
                 term,
                 facts: &facts,
                 peers: &facts.peers,
-                holders: Holders::new(&facts.peers, &Default::default()),
-                silent: HashSet::new(),
+                inquiry: Inquiry::new(&cluster, &facts.peers),
             };
             if let Err(error) = schedule.run(&mut round).await {
                 tracing::debug!(%error, "cannot check which pins are complete; retrying");
@@ -70,24 +68,12 @@ pub async fn run(cluster: Arc<Cluster>, shutdown: Shutdown) {
     shutdown.race(work).await;
 }
 
-/// What the holders of a pin have said about its size.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum CopySize {
-    /// No holder has reported a complete copy.
-    Unknown,
-    /// A holder has a complete copy, and is still measuring it.
-    Pending,
-    Measured(u64),
-}
-
 struct Round<'a> {
     cluster: &'a Cluster,
     term: u64,
     facts: &'a Facts,
     peers: &'a PeerTable,
-    holders: Holders,
-    /// Peers whose connectors did not answer. They are not asked again in this round.
-    silent: HashSet<PeerBytes>,
+    inquiry: Inquiry<'a>,
 }
 
 impl Round<'_> {
@@ -101,14 +87,14 @@ impl Round<'_> {
 
     /// Records which of these pins have a complete copy, and their sizes.
     async fn mark_stored(&mut self, pins: Vec<&types::Pin>) -> Result<()> {
-        let sizes = self.ask_for_sizes(&pins, Extent::Whole).await;
+        let sizes = self.inquiry.sizes(&pins, Extent::Whole).await;
         self.propose_marks(pins.into_iter().zip(sizes).filter_map(|(pin, size)| mark(pin, size)).collect()).await
     }
 
     /// Records the sizes of the root blocks that direct requests are charged with.
     async fn mark_roots(&mut self, pins: &[types::Pin]) -> Result<()> {
         let pins: Vec<&types::Pin> = pins.iter().filter(|pin| needs_root_size(pin)).collect();
-        let sizes = self.ask_for_sizes(&pins, Extent::Root).await;
+        let sizes = self.inquiry.sizes(&pins, Extent::Root).await;
         self.propose_marks(pins.into_iter().zip(sizes).filter_map(|(pin, size)| root_mark(pin, size)).collect()).await
     }
 
@@ -134,36 +120,6 @@ impl Round<'_> {
             }
         }
         self.propose(proposals).await
-    }
-
-    /// Asks one holder after the other for the size of its copy. Returns one result per pin, in order.
-    async fn ask_for_sizes(&mut self, pins: &[&types::Pin], extent: Extent) -> Vec<CopySize> {
-        let mut found = vec![CopySize::Unknown; pins.len()];
-        for peer in self.peers.storing().map(|row| row.peer_id()) {
-            let open: Vec<usize> =
-                (0..pins.len()).filter(|at| found[*at] == CopySize::Unknown && is_holder(pins[*at], peer)).collect();
-            if open.is_empty() || !self.may_ask(peer) {
-                continue;
-            }
-            let about: Vec<&types::Pin> = open.iter().map(|at| pins[*at]).collect();
-            let Ok(sizes) = holdings::measure(self.cluster, self.peers, peer, &about, extent).await else {
-                self.silent.insert(peer.clone());
-                continue;
-            };
-            // While one holder is measuring its copy, the others are not asked.
-            for (at, size) in open.into_iter().zip(sizes) {
-                found[at] = match size.bytes {
-                    Some(bytes) => CopySize::Measured(bytes),
-                    None if size.pending => CopySize::Pending,
-                    None => CopySize::Unknown,
-                };
-            }
-        }
-        found
-    }
-
-    fn may_ask(&self, peer: &PeerBytes) -> bool {
-        !self.silent.contains(peer) && self.holders.state_of(peer).has_copies()
     }
 
     /// Removes the requests whose successors are complete.
@@ -197,7 +153,7 @@ impl Round<'_> {
             states.keys().filter_map(|waiter| Some((waiter.clone(), waiter.awaits(found.get(&waiter.cid)?)?)));
         let (waiters, awaited): (Vec<Waiter>, Vec<Awaited>) = waiting.unzip();
         for (waiters, awaited) in waiters.chunks(PAGE).zip(awaited.chunks(PAGE)) {
-            let complete = copies::have_minimum(self.cluster, self.peers, awaited, &mut self.silent).await;
+            let complete = self.inquiry.have_minimum(awaited).await;
             for (waiter, is_complete) in waiters.iter().zip(complete) {
                 states.insert(waiter.clone(), if is_complete { Successor::Complete } else { Successor::Unfinished });
             }

@@ -1,7 +1,7 @@
 //! The leader's duties for names: it moves a name when the pending version is complete, unpins released versions, and
 //! pins versions that are missing from the pinset. A new leader needs nothing from the old one.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Result};
 use pinfold_proto::consensus::UnpinCall;
-use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::{Name, Pin, ReleasedVersion};
 use tokio::time::timeout;
 
 use super::{Registry, decide, records};
+use crate::cluster::holdings::Extent;
 use crate::cluster::{Origin, unreadable};
-use crate::copies::{self, Awaited};
+use crate::copies::{Awaited, CopySize, Inquiry};
 use crate::space::limits::limited;
 
 /// Time for which a released version stays pinned, for running downloads and for peers that lag.
@@ -108,13 +108,16 @@ impl Registry {
         }
 
         let awaited: Vec<Awaited> = waiting.iter().map(|(name, pin)| Awaited::by(&holder(name).user, pin)).collect();
-        let mut silent = HashSet::new();
-        let complete = copies::have_minimum(&self.cluster, &facts.peers, &awaited, &mut silent).await;
+        let mut inquiry = Inquiry::new(&self.cluster, &facts.peers);
+        let complete = inquiry.have_minimum(&awaited).await;
         for ((name, pin), is_complete) in waiting.iter().zip(complete) {
-            let is_complete = is_complete || self.may_return_to(name, pin, &mut silent).await?;
+            let is_complete = is_complete || self.may_return_to(name, pin, &mut inquiry).await?;
             let limit = name.following.as_ref().map_or(0, |following| following.max_size_bytes);
             let size = if is_complete && !pin.measured {
-                copies::size_of(&self.cluster, &facts.peers, pin, &silent).await
+                match inquiry.sizes(&[pin], Extent::Whole).await[0] {
+                    CopySize::Measured(bytes) => Some(bytes),
+                    CopySize::Unknown | CopySize::Pending => None,
+                }
             } else {
                 Some(pin.size_bytes)
             };
@@ -140,14 +143,13 @@ impl Registry {
 
     /// Whether `pin` is an earlier version that has as many complete copies as the current one. Going back to it then
     /// weakens nothing, and need not wait for a holder that is down.
-    async fn may_return_to(&self, name: &Name, pin: &Pin, silent: &mut HashSet<PeerBytes>) -> Result<bool> {
+    async fn may_return_to(&self, name: &Name, pin: &Pin, inquiry: &mut Inquiry<'_>) -> Result<bool> {
         if name.versions.iter().all(|version| version.cid != pin.cid) {
             return Ok(false);
         }
         let Some(present) = self.cluster.state.get(current(name)).await.map_err(unreadable)? else { return Ok(false) };
-        let peers = &self.cluster.state.facts().peers;
-        let earlier_copies = copies::count(&self.cluster, peers, pin, silent).await;
-        Ok(earlier_copies > 0 && earlier_copies >= copies::count(&self.cluster, peers, &present, silent).await)
+        let earlier_copies = inquiry.count(pin).await.complete;
+        Ok(earlier_copies > 0 && earlier_copies >= inquiry.count(&present).await.complete)
     }
 
     /// With a quota, only one version waits, and only until there is a further one, because it does not count.

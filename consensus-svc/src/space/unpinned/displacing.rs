@@ -1,8 +1,7 @@
 //! Decides whether a peer may give up kept uploads for the space that a pin lacks there. The peer has found that the pin
 //! then fits.
 
-use std::collections::HashSet;
-
+use pinfold_common::model::copies::Count;
 use pinfold_common::model::pin::known_size;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::DisplaceCall;
@@ -12,7 +11,7 @@ use pinfold_proto::types::UploadEnd;
 use super::{commit, ending_copy};
 use crate::allocation::Allocator;
 use crate::cluster::{Cluster, unreadable};
-use crate::copies;
+use crate::copies::{self, Inquiry};
 
 pub(super) async fn displace(cluster: &Cluster, allocator: &Allocator, term: u64, call: &DisplaceCall) -> Result<()> {
     let refused = |why: &str| Err(Error::rejected(format!("uploads without a pin stay, because {why}")));
@@ -22,8 +21,7 @@ pub(super) async fn displace(cluster: &Cluster, allocator: &Allocator, term: u64
         return refused("the pin has no known size, or is not for this peer");
     };
 
-    let mut silent = HashSet::new();
-    let complete = copies::count(cluster, &facts.peers, &pin, &mut silent).await;
+    let Count { complete, unknown, .. } = Inquiry::new(cluster, &facts.peers).count(&pin).await;
     if complete == 0 {
         return refused("no peer has a complete copy of the pin");
     }
@@ -45,7 +43,7 @@ pub(super) async fn displace(cluster: &Cluster, allocator: &Allocator, term: u64
         if complete >= min as usize || (has_others && !has_spare_holders) {
             return refused("the pin can reach its minimum on other peers");
         }
-        if has_spare_holders && !silent.is_empty() {
+        if has_spare_holders && unknown > 0 {
             return refused("a holder of the pin does not answer");
         }
     }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::covering::Search;
 use super::{commit, ending, ending_copy};
 use crate::cluster::{Cluster, unreadable};
-use crate::copies::{self, Awaited};
+use crate::copies::{Awaited, Inquiry};
 use crate::pinset::unpinned::{DEPARTED_AT, removed_accounts};
 use crate::space::limits::account;
 
@@ -178,7 +178,7 @@ async fn end_pinned(cluster: &Cluster, term: u64, awaited: &[UploaderPin], unsto
 
     let asked = pins.values().filter(|pin| pin.stored || unstored == Unstored::Ask);
     let asked: Vec<Awaited> = asked.map(|pin| Awaited::by(user, pin)).collect();
-    let are_complete = copies::have_minimum(cluster, &cluster.state.facts().peers, &asked, &mut HashSet::new()).await;
+    let are_complete = Inquiry::new(cluster, &cluster.state.facts().peers).have_minimum(&asked).await;
     let mut search = Search { account: Some(*account), user: Some(user), ..Search::default() };
     let mut complete = HashSet::new();
     for Awaited { pin, .. } in asked.iter().zip(are_complete).filter_map(|(asked, is)| is.then_some(asked)) {
