@@ -447,6 +447,7 @@ async fn serve_member(
         allocator: allocator.clone(),
         secret: secret.clone(),
         log_levels: LogLevels::default(),
+        unfinished: Arc::default(),
         shutdown: end.clone(),
         export_permit: Arc::new(Semaphore::new(1)),
         backup_permit: Arc::new(Semaphore::new(1)),

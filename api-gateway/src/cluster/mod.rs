@@ -46,7 +46,7 @@ use tonic::transport::Channel;
 
 use crate::config::{Config, ServiceAddresses};
 pub use changed_pins::ChangedPins;
-use fanout::{HungPeers, SharedUnfinished, SilentPeers};
+use fanout::{HungPeers, SilentPeers};
 use pin_stream::PinStream;
 use streams::Streams;
 
@@ -100,7 +100,6 @@ pub struct Cluster {
     directory: tokio::sync::Mutex<(Option<Instant>, Arc<Directory>)>,
     silent_peers: SilentPeers,
     hung_peers: HungPeers,
-    unfinished: SharedUnfinished,
 }
 
 /// The highest log index that this gateway has returned to a client. Later reads wait until this index is applied, so
@@ -179,7 +178,6 @@ impl Cluster {
             directory: tokio::sync::Mutex::new((None, Arc::default())),
             silent_peers: SilentPeers::default(),
             hung_peers: HungPeers::default(),
-            unfinished: SharedUnfinished::default(),
         }
     }
 

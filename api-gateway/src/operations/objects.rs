@@ -7,18 +7,19 @@ use std::time::{Duration, Instant};
 use pinfold_common::address::has_public_host;
 use pinfold_common::formats::pin_object;
 use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::progress::Progress;
 use pinfold_common::model::viewer::part_of_user;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::{Cid, Code, Error, PeerId, Result, ids};
 use pinfold_proto::connector::DescribeCall;
 use pinfold_proto::consensus::{
-    CidFilter, Consistency, FindObjectsCall, FindObjectsReply, FoundObject, PinReply, UnpinCall,
+    CidFilter, Consistency, FindObjectsCall, FindObjectsReply, FoundObject, PinReply, UnfinishedPinsCall, UnpinCall,
 };
 use pinfold_proto::types::{ObjectRequest, Pin, PinObject};
 
 use super::{Operations, Permission, audit, privacy};
 use crate::auth::User;
-use crate::cluster::fanout::{Copies, Patience, Progress, copies, unfinished};
+use crate::cluster::fanout::{Copies, Patience, copies};
 use crate::cluster::{Directory, READ_DEADLINE};
 
 /// Maximum number of objects that are examined together.
@@ -150,12 +151,21 @@ impl Operations {
         // because all other pins are examined anyway. If no pinned objects are wanted, the search finds only pins in
         // `unfinished`, so the list must include the latest pins of this gateway's clients.
         let min_index = if progress.contains(&Progress::Pinned) { 0 } else { self.cluster.min_index() };
-        let filter = match unfinished(&self.cluster, min_index).await {
+        let filter = match self.unfinished(min_index).await {
             Some(pins) => with_progress(filter, &progress, &pins),
             // There are too many unfinished pins. Examine the objects one after another, starting with the newest.
             None => filter,
         };
         self.examine_all(filter, &progress).await
+    }
+
+    /// The progress of the pins that may lack copies. `None` if they cannot be listed.
+    async fn unfinished(&self, min_index: u64) -> Option<HashMap<Vec<u8>, Option<Progress>>> {
+        let mut objects = self.cluster.objects();
+        let asking = call("list unfinished pins", READ_DEADLINE, objects.unfinished(UnfinishedPinsCall { min_index }));
+        let reply = asking.await.inspect_err(|error| tracing::debug!(%error, "cannot list unfinished pins")).ok()?;
+        let pins = reply.pins.into_iter().map(|pin| (pin.cid.clone(), Progress::from_proto(pin.progress())));
+        (!reply.more).then(|| pins.collect())
     }
 
     /// Examines objects from the newest to the oldest, until the page is full.

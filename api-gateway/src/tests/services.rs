@@ -176,8 +176,8 @@ impl PinObjects for Consensus {
         Ok(Response::new(consensus::FindObjectsReply::default()))
     }
 
-    async fn held_by_others(&self, _: Request<consensus::HeldByOthersCall>) -> Answer<consensus::HeldByOthersReply> {
-        Ok(Response::new(consensus::HeldByOthersReply::default()))
+    async fn unfinished(&self, _: Request<consensus::UnfinishedPinsCall>) -> Answer<consensus::UnfinishedPinsReply> {
+        Ok(Response::new(consensus::UnfinishedPinsReply::default()))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Says which pins have enough copies.
 
 mod inquiry;
+pub mod unfinished;
 
 use pinfold_common::model::copies::min_factor;
 use pinfold_common::model::request::Needs;

@@ -74,6 +74,7 @@ pub struct Services {
     pub names: Arc<Registry>,
     pub secret: Arc<SecretRotation>,
     pub log_levels: LogLevels,
+    pub(crate) unfinished: Arc<crate::copies::unfinished::Unfinished>,
     pub workers: Vec<Worker>,
     pub shutdown: Shutdown,
     /// Allows only one export at a time, because each needs a copy of the state on disk.

@@ -1,9 +1,11 @@
 //! `pinfold.consensus.v1.PinObjects`: the pin objects of the Pinning Service API, for this peer's own gateway.
 
 use pinfold_common::Error;
+use pinfold_common::model::progress::Progress;
 use pinfold_proto::consensus::pin_objects_server::PinObjects;
+use pinfold_proto::consensus::unfinished_pins_reply::Item;
 use pinfold_proto::consensus::{
-    Consistency, FindObjectsCall, FindObjectsReply, FoundObject, HeldByOthersCall, HeldByOthersReply,
+    Consistency, FindObjectsCall, FindObjectsReply, FoundObject, UnfinishedPinsCall, UnfinishedPinsReply,
 };
 use pinfold_proto::ids::CidBytes;
 use pinfold_sqlite::lists::owned_pieces;
@@ -14,7 +16,7 @@ use super::Services;
 use crate::cluster::unreadable;
 
 const MAX_OBJECTS: u32 = 1000;
-/// Maximum number of CIDs in one call or reply. A search reads the index once for each CID.
+/// Maximum number of CIDs in one call. A search reads the index once for each CID.
 const MAX_CIDS: usize = 10_000;
 /// If a reply would exceed this size in bytes, the remaining objects and pins are left out.
 const REPLY_BYTES: usize = 6 << 20;
@@ -50,11 +52,15 @@ impl PinObjects for Services {
         Ok(Response::new(reply))
     }
 
-    async fn held_by_others(&self, request: Request<HeldByOthersCall>) -> Result<Response<HeldByOthersReply>, Status> {
-        let HeldByOthersCall { peers, min_index } = request.into_inner();
+    async fn unfinished(&self, request: Request<UnfinishedPinsCall>) -> Result<Response<UnfinishedPinsReply>, Status> {
+        let min_index = request.into_inner().min_index;
         self.wait_for(Consistency::Local, min_index).await?;
-        let cids = self.cluster.state.held_by_others(&peers, MAX_CIDS + 1).await.map_err(unreadable)?;
-        let more = cids.len() > MAX_CIDS;
-        Ok(Response::new(HeldByOthersReply { cids: if more { Vec::new() } else { cids }, more }))
+        let listed = self.unfinished.list(&self.cluster, min_index).await.map_err(unreadable)?;
+        let mut reply = UnfinishedPinsReply { pins: Vec::new(), more: listed.is_none() };
+        for (cid, progress) in listed.iter().flat_map(|pins| pins.iter()) {
+            let progress = progress.map(Progress::to_proto).unwrap_or_default();
+            reply.pins.push(Item { cid: cid.to_vec(), progress: progress.into() });
+        }
+        Ok(Response::new(reply))
     }
 }

@@ -7,6 +7,7 @@ use http_body_util::{BodyExt as _, Limited};
 use pinfold_common::formats::pin_object;
 use pinfold_common::ids::{parse_cid, shorten};
 use pinfold_common::model::pin::{PinOptions, PinRequest, check_metadata};
+use pinfold_common::model::progress::Progress;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result, address};
@@ -15,7 +16,7 @@ use pinfold_proto::types::KeyValue;
 use serde::Deserialize;
 
 use super::output::name_of;
-use crate::cluster::fanout::Progress;
+
 use crate::operations::ListObjects;
 
 /// Maximum size of a request body. The largest valid pin is smaller, even if all of its characters are escaped.

@@ -7,10 +7,10 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 use pinfold_common::formats::json::to_go_json;
 use pinfold_common::formats::pin_object;
+use pinfold_common::model::progress::Progress;
 use pinfold_common::{Code, Error, Result, ids};
 use serde::Serialize;
 
-use crate::cluster::fanout::Progress;
 use crate::operations::{ObjectList, ObjectStatus};
 
 /// Key in the `info` object of a response. Its value says what an incomplete pin is waiting for.

@@ -3,8 +3,9 @@
 use std::collections::{HashMap, HashSet};
 
 use futures::future::join_all;
-use pinfold_common::model::copies::{CopyState, Count, Purpose};
+use pinfold_common::model::copies::min_factor;
 use pinfold_common::model::peerset::{PeerInfo, PeerState};
+use pinfold_common::model::progress::Progress;
 use pinfold_common::model::status::{TrackerStatus, explanation};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::connector::TrackerStatusCall;
@@ -15,20 +16,6 @@ use crate::cluster::Cluster;
 
 /// Maximum number of peers that an explanation names.
 const MAX_EXPLAINED: usize = 5;
-
-/// Progress of a pin in the whole cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
-    Queued,
-    Pinning,
-    Pinned,
-    /// There are too few copies, and no peer will retry.
-    Failed,
-}
-
-impl Progress {
-    pub const ALL: [Progress; 4] = [Progress::Queued, Progress::Pinning, Progress::Pinned, Progress::Failed];
-}
 
 /// Progress of a pin, and what the peers without a complete copy are doing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,8 +106,8 @@ struct Holder<'a> {
 impl Holder<'_> {
     fn progress(&self) -> Option<Progress> {
         let info = self.info?;
-        let progress = progress_of(TrackerStatus::from_proto(info.status), info.next_try.is_some());
-        if self.is_former { progress_of_former(progress) } else { Some(progress) }
+        let progress = progress_of(TrackerStatus::from_proto(info.status), info.next_try.is_some())?;
+        if self.is_former { progress.of_former_holder() } else { Some(progress) }
     }
 
     /// Says what the peer is doing, in full sentences, with the error of its last attempt.
@@ -147,15 +134,15 @@ impl Holder<'_> {
     }
 }
 
-/// Returns the progress of a pin on one peer. `will_retry` says whether a peer that failed will try again.
-pub fn progress_of(status: TrackerStatus, will_retry: bool) -> Progress {
+/// Returns the progress of a pin on one peer, if it is known. `will_retry` says whether a peer that failed will try again.
+fn progress_of(status: TrackerStatus, will_retry: bool) -> Option<Progress> {
     match status {
-        TrackerStatus::Pinned => Progress::Pinned,
-        TrackerStatus::Pinning => Progress::Pinning,
-        TrackerStatus::PinError if !will_retry => Progress::Failed,
+        TrackerStatus::ClusterError => None,
+        TrackerStatus::Pinned => Some(Progress::Pinned),
+        TrackerStatus::Pinning => Some(Progress::Pinning),
+        TrackerStatus::PinError if !will_retry => Some(Progress::Failed),
         TrackerStatus::PinError
         | TrackerStatus::Undefined
-        | TrackerStatus::ClusterError
         | TrackerStatus::UnpinError
         | TrackerStatus::Unpinning
         | TrackerStatus::Unpinned
@@ -163,37 +150,12 @@ pub fn progress_of(status: TrackerStatus, will_retry: bool) -> Progress {
         | TrackerStatus::PinQueued
         | TrackerStatus::UnpinQueued
         | TrackerStatus::Sharded
-        | TrackerStatus::UnexpectedlyUnpinned => Progress::Queued,
-    }
-}
-
-/// Returns the progress on a peer that no longer needs the pin. Only a complete copy counts, so any other progress
-/// becomes `None`.
-pub fn progress_of_former(progress: Progress) -> Option<Progress> {
-    Some(progress).filter(|progress| *progress == Progress::Pinned)
-}
-
-/// Determines the progress of a pin in the cluster. `holders` has the progress on each holder, or `None` if the holder
-/// does not answer. A holder that fails or does not answer matters only if the others have too few copies.
-pub fn combine(pin: &types::Pin, holders: &[Option<Progress>]) -> Progress {
-    let with = |wanted: Progress| holders.iter().filter(|progress| **progress == Some(wanted)).count();
-    let answering = holders.iter().flatten().count();
-    let min_factor = pin.options.as_ref().map_or(-1, |options| options.replication_factor_min);
-    let needed = Count::of(min_factor, Purpose::Acknowledgement, vec![CopyState::Unknown; holders.len()]).needed;
-    let copies = with(Progress::Pinned);
-    if copies > 0 && (copies >= needed || copies == answering) {
-        Progress::Pinned
-    } else if with(Progress::Pinning) > 0 {
-        Progress::Pinning
-    } else if with(Progress::Failed) > 0 && with(Progress::Failed) + copies == answering {
-        Progress::Failed
-    } else {
-        Progress::Queued
+        | TrackerStatus::UnexpectedlyUnpinned => Some(Progress::Queued),
     }
 }
 
 fn assess(pin: &types::Pin, holders: &[Holder]) -> Copies {
-    let progress = combine(pin, &holders.iter().map(Holder::progress).collect::<Vec<_>>());
+    let progress = Progress::combine(min_factor(pin), &holders.iter().map(Holder::progress).collect::<Vec<_>>());
     if progress == Progress::Pinned {
         return Copies { progress, explanation: String::new() };
     }

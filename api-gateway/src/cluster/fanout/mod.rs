@@ -15,7 +15,6 @@ mod peers;
 mod remainders;
 mod repo_stat;
 mod single_pin;
-mod unfinished;
 mod verify;
 
 use pinfold_common::PeerId;
@@ -29,7 +28,7 @@ use pinfold_proto::{api, types};
 use crate::cluster::Directory;
 
 pub use blocks::read_blocks;
-pub use copies::{Copies, Progress, copies, status_on_holders};
+pub use copies::{Copies, copies, status_on_holders};
 pub use gc::{gc, gc_stream};
 pub use graph::graph;
 pub use held::{approve, held};
@@ -41,7 +40,6 @@ pub use peers::{departures, describe_added, id, peers};
 pub use remainders::remainders;
 pub use repo_stat::{RepoStat, repo_stat};
 pub use single_pin::{Asked, add_progress, announcements, recover_one, status_one};
-pub use unfinished::{SharedUnfinished, unfinished};
 pub use verify::verify;
 
 /// The peers to which a request is sent.
