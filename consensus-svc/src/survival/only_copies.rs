@@ -19,6 +19,7 @@ use super::outages::{IncompletePin, Member, Situation};
 use super::{PAGE, ask_members, census, incomplete_pins, without};
 use crate::cluster::holdings::{self, Proof};
 use crate::cluster::{Cluster, unreadable};
+use crate::copies::is_holder;
 
 /// A reply ends after this time, or when it has this number of CIDs.
 const REPLY_TIME: Duration = Duration::from_secs(3);
@@ -35,7 +36,7 @@ pub async fn count(cluster: &Cluster, peer_id: &PeerBytes) -> Result<Outage> {
         after = last.row;
         let pins = page.into_iter().map(|held| held.pin);
         let counted: Vec<Pin> = pins.filter(|pin| pin.revision <= loss.index && loss.includes(pin)).collect();
-        let held = loss.held_by_former_holders(cluster, &counted).await;
+        let held = loss.held_by_others(cluster, &counted).await;
         loss.outage.unreadable_pins = loss.outage.unreadable_pins.saturating_sub(held.len() as u64);
         loss.outage.unreadable_cids.retain(|cid| !held.contains(CidBytes::of(cid)));
     }
@@ -59,7 +60,7 @@ pub async fn list(cluster: &Cluster, peer_id: &PeerBytes, after: Vec<u8>) -> Res
                 pins.push(pin);
             }
         }
-        let held = loss.held_by_former_holders(cluster, &pins).await;
+        let held = loss.held_by_others(cluster, &pins).await;
         for pin in pins.into_iter().filter(|pin| !held.contains(pin.cid())) {
             let list = match (pin.stored, is_direct(pin.max_depth)) {
                 (false, _) => &mut reply.unconfirmed_cids,
@@ -118,11 +119,12 @@ impl Loss {
         self.situation.is_only_on(&IncompletePin { pin: pin.clone(), reports }, self.position)
     }
 
-    /// Returns the pins of which a former holder, other than the lost member, confirms a complete copy.
-    async fn held_by_former_holders(&self, cluster: &Cluster, pins: &[Pin]) -> HashSet<CidBytes> {
+    /// Returns the pins of which another member confirms a complete copy. Its list does not show that if it is a former
+    /// holder, if the pin has moved since, or if the list was too long.
+    async fn held_by_others(&self, cluster: &Cluster, pins: &[Pin]) -> HashSet<CidBytes> {
         let peers = &cluster.state.facts().peers;
         let ask = async |peer: &PeerBytes| {
-            let about: Vec<&Pin> = pins.iter().filter(|pin| pin.leaving().contains(peer)).collect();
+            let about: Vec<&Pin> = pins.iter().filter(|pin| may_hold(pin, self.reports.get(pin.cid()), peer)).collect();
             if about.is_empty() {
                 return Vec::new();
             }
@@ -138,5 +140,26 @@ impl Loss {
             }
         }
         join_all(questions).await.into_iter().flatten().collect()
+    }
+}
+
+fn may_hold(pin: &Pin, reports: Option<&Vec<(PeerBytes, CopyState)>>, peer: &PeerBytes) -> bool {
+    is_holder(pin, peer) && reports.into_iter().flatten().all(|(reporter, _)| reporter != peer)
+}
+
+#[cfg(test)]
+mod tests {
+    use pinfold_proto::types::PinOptions;
+
+    use super::*;
+
+    /// Otherwise, the disk of the lost member 3 would have to prove a copy that it may never have completed.
+    #[test]
+    fn every_holder_of_a_moving_pin_is_asked_unless_it_has_reported_an_incomplete_copy() {
+        let options = Some(PinOptions { replication_factor_min: 2, replication_factor_max: 2, ..Default::default() });
+        let pin = Pin { allocations: vec![vec![1], vec![2]], leaving: vec![vec![3]], options, ..Pin::default() };
+        let reports = vec![(vec![2].into(), CopyState::Pending)];
+        let asked = [1, 2, 3, 4].map(|peer| may_hold(&pin, Some(&reports), &vec![peer].into()));
+        assert_eq!(asked, [true, false, true, false]);
     }
 }
