@@ -48,10 +48,13 @@ pub struct Joining {
 
 pub fn joining_routes(joining: Joining) -> Routes {
     let joining = Arc::new(joining);
-    Routes::new(PeersServer::from_arc(joining.clone()))
+    let routes = Routes::new(PeersServer::from_arc(joining.clone()))
         .add_service(process::service(&joining.raft_folder, Vec::new()))
         .add_service(AccountsServer::from_arc(joining.clone()))
-        .add_service(MembershipServer::from_arc(joining))
+        .add_service(MembershipServer::from_arc(joining.clone()));
+    // The default answer to all other services would say that this release is too old for them.
+    let refuse = move || std::future::ready(joining.not_yet().into_http::<tonic::body::Body>());
+    Routes::from(routes.into_axum_router().fallback(refuse))
 }
 
 #[tonic::async_trait]

@@ -33,6 +33,10 @@ async fn a_used_disk_founds_a_cluster_only_on_request_and_its_pins_are_named_as_
     let _running = new.start();
 
     wait_for_text(&new.folder, &["health", "ready"], "the content of an earlier cluster").await;
+    for command in [&["health"][..], &["pin", "ls"]] {
+        let output = ctl(&new.folder, command).await.1;
+        assert!(output.contains("an earlier cluster") && !output.contains("does not know this request"), "{output}");
+    }
     ctl_prints(&new.folder, &["init", "--found"]).await;
     wait_until_ready(&new.folder).await;
     wait_for_text(&new.folder, &["approve"], "belong to another cluster").await;
