@@ -7,7 +7,7 @@ use pinfold_common::VERSION;
 use pinfold_common::arguments::without_empty_variables;
 use pinfold_common::config::Args;
 use pinfold_common::machine::installation;
-use pinfold_common::program::service;
+use pinfold_common::program::{service, used_disk};
 use pinfold_common::security::identity::Identity;
 use pinfold_common::security::tls::ServiceKind;
 
@@ -68,6 +68,7 @@ fn run_service(args: &Args, bootstrap: Vec<String>) -> ExitCode {
     service::main(ServiceKind::Consensus, args, check, |file| {
         service::serve(ServiceKind::Consensus, &file.clone(), |shutdown| async move {
             let config = Config::from_file(&file, &bootstrap)?;
+            used_disk::prevent_founding_at_start(&file)?;
             let listeners = Listeners::bind(ServiceKind::Consensus, &file).await?;
             tracing::info!(version = VERSION, peer = %config.identity.peer_id, "starting");
             run(config, listeners, shutdown).await

@@ -4,10 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use pinfold_common::config::File;
-use pinfold_common::machine::installation::used_disk_advice;
-use pinfold_common::machine::member::{MEMBER_FILE, PlannedJoin};
-use pinfold_common::machine::owner::as_owner_of;
-use pinfold_common::model::peerset::load_peerset;
+use pinfold_common::program::used_disk::{self, has_store};
 use pinfold_common::{Error, Result};
 
 use crate::output;
@@ -16,8 +13,6 @@ use crate::output;
 const SUBFOLDER: &str = "pinfold";
 /// A lower limit for the content is a mistake.
 pub const MIN_CAPACITY_BYTES: u64 = 1_000_000;
-/// The folders that every block store has.
-const STORE_FOLDERS: [&str; 2] = ["blocks", "incoming"];
 
 /// Returns the folder for `--data`: the given one, or a subfolder if it has other files.
 pub fn choose(given: &Path) -> Result<PathBuf> {
@@ -39,34 +34,20 @@ pub fn check(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Keeps a peer that is no member from creating a cluster if an earlier peer has used its data folder. The new cluster
-/// would have none of the pins on that disk.
+/// See [`used_disk::prevent_founding`].
 pub fn prevent_founding(file: &File) -> Result<()> {
-    let folder = file.folder();
-    let data = folder.join(file.string("ipfs.embedded.folder")?);
-    let is_used = file.string("ipfs.backend")? == "embedded" && has_store(&data);
-    if is_used && !folder.join(MEMBER_FILE).exists() && PlannedJoin::load(folder)?.is_none() {
-        output::note(format_args!("Warning: {}", used_disk_advice(folder)));
-        PlannedJoin { has_used_disk: true, ..PlannedJoin::default() }.save_and_keep_content(folder)?;
-    }
-    Ok(())
+    used_disk::prevent_founding(file).map(warn)
 }
 
-/// The same at a start, when the store may be from an earlier start that has not led to a cluster, or an operator may
-/// have set the state aside in order to create one.
+/// See [`used_disk::prevent_founding_at_start`].
 pub fn prevent_founding_at_start(file: &File) -> Result<()> {
-    let folder = file.folder();
-    let peerset = load_peerset(&folder.join("gateway").join("peerset.pb")).ok().flatten().unwrap_or_default();
-    let has_lost_state = !peerset.peers.is_empty() && !folder.join("raft.old.0").exists();
-    if folder.join("tracker").exists() && !has_lost_state {
-        return Ok(());
-    }
-    as_owner_of(file.folder(), || prevent_founding(file))
+    used_disk::prevent_founding_at_start(file).map(warn)
 }
 
-/// Whether an embedded node has used this folder.
-fn has_store(folder: &Path) -> bool {
-    STORE_FOLDERS.iter().all(|name| folder.join(name).is_dir())
+fn warn(warning: Option<String>) {
+    if let Some(warning) = warning {
+        output::note(format_args!("Warning: {warning}"));
+    }
 }
 
 fn has_other_files(folder: &Path) -> Result<bool> {

@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand};
 use pinfold_common::config::Args;
 use pinfold_common::model::factors::Factors;
 use pinfold_common::pace::BACKGROUND_NICENESS;
-use pinfold_common::program::service;
+use pinfold_common::program::{service, used_disk};
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Error, VERSION};
 
@@ -56,6 +56,7 @@ pub fn main() -> ExitCode {
         }
         None => service::serve(ServiceKind::Connector, &file.clone(), |shutdown| async move {
             let config = Config::from_file(&file)?;
+            used_disk::prevent_founding_at_start(&file)?;
             let listeners = Listeners::bind(ServiceKind::Connector, &file).await?;
             tracing::info!(version = VERSION, peer = %config.tls.own(), "starting");
             run(config, listeners, shutdown).await

@@ -7,4 +7,5 @@ pub mod runtime;
 pub mod server;
 pub mod service;
 pub mod systemd;
+pub mod used_disk;
 pub mod workers;

@@ -55,11 +55,6 @@ pub async fn run(global: &Global, arguments: Daemon) -> Outcome {
     let telemetry = Telemetry { log: LogOptions { file: None, ..log }, ..Telemetry::default() };
     check_names_cluster("--bootstrap", &arguments.bootstrap, &folder)
         .map_err(|error| Failure::local("starting the peer", error))?;
-    // The services report an invalid configuration.
-    if let Ok(file) = File::load(&args) {
-        crate::data_folder::prevent_founding_at_start(&file)
-            .map_err(|error| Failure::local("starting the peer", error))?;
-    }
     let _telemetry =
         telemetry::init(ServiceKind::Ctl, &telemetry).map_err(|error| Failure::local("starting the log", error))?;
     tokio::spawn(systemd::feed_watchdog());
