@@ -17,6 +17,8 @@ pub struct SecretChange {
     pub phase: Phase,
     /// Identifies the new secret. The secret itself is never replicated, because the state is part of every backup.
     pub fingerprint: String,
+    /// The nodes that have not completed the previous phase.
+    pub left_out: Vec<u64>,
 }
 
 impl SecretChange {
@@ -25,7 +27,8 @@ impl SecretChange {
         let mut parts = settings.get(KEY)?.split(' ');
         let step = parts.next()?.parse().ok()?;
         let phase = Phase::from_str_name(parts.next()?)?;
-        Some(SecretChange { step, phase, fingerprint: parts.next()?.to_owned() })
+        let fingerprint = parts.next()?.to_owned();
+        Some(SecretChange { step, phase, fingerprint, left_out: parts.filter_map(|node| node.parse().ok()).collect() })
     }
 
     /// Removes the record from the settings of a new cluster, whose members have not taken part in the change.
@@ -35,7 +38,12 @@ impl SecretChange {
 
     /// Begins a change.
     pub fn begin(previous: Option<&SecretChange>, fingerprint: String) -> SecretChange {
-        SecretChange { step: previous.map_or(1, |previous| previous.step + 1), phase: Phase::Distributing, fingerprint }
+        SecretChange {
+            step: previous.map_or(1, |previous| previous.step + 1),
+            phase: Phase::Distributing,
+            fingerprint,
+            left_out: Vec::new(),
+        }
     }
 
     /// Returns this change in its next phase.
@@ -44,7 +52,7 @@ impl SecretChange {
             Phase::Distributing => Phase::Switching,
             Phase::Unspecified | Phase::Switching | Phase::Complete => Phase::Complete,
         };
-        SecretChange { step: self.step + 1, phase, fingerprint: self.fingerprint.clone() }
+        SecretChange { step: self.step + 1, phase, fingerprint: self.fingerprint.clone(), left_out: Vec::new() }
     }
 
     pub fn is_running(&self) -> bool {
@@ -55,7 +63,8 @@ impl SecretChange {
     }
 
     pub fn to_setting(&self) -> Setting {
-        let value = format!("{} {} {}", self.step, self.phase.as_str_name(), self.fingerprint);
+        let mut value = format!("{} {} {}", self.step, self.phase.as_str_name(), self.fingerprint);
+        value.extend(self.left_out.iter().map(|node| format!(" {node}")));
         Setting { key: KEY.to_owned(), value }
     }
 }

@@ -67,8 +67,11 @@ impl SecretRotation {
                 self.begin(last.as_ref(), term).await?;
             }
         }
-        let phase = self.change().map_or(Phase::Unspecified, |change| change.phase);
-        Ok(RotateSecretReply { phase: phase.into(), delays: self.delays.lock().clone() })
+        let Some(change) = self.change() else { return Ok(RotateSecretReply::default()) };
+        let peers = &cluster.state.facts().peers;
+        let left_out = peers.members().filter(|row| change.left_out.contains(&row.node_id));
+        let left_out = left_out.map(|row| peers.name(row.peer_id())).collect();
+        Ok(RotateSecretReply { phase: change.phase.into(), delays: self.delays.lock().clone(), left_out })
     }
 
     fn change(&self) -> Option<SecretChange> {
@@ -158,10 +161,12 @@ impl SecretRotation {
         };
         let stored = self.at_all_members(&request(change, secret)).await;
         let mut delays = Vec::new();
+        let mut left_out = Vec::new();
         for (row, stored) in stored {
-            if let Err(error) = stored
-                && !self.is_given_up(&row).await
-            {
+            let Err(error) = stored else { continue };
+            if self.is_given_up(&row).await {
+                left_out.push(row.node_id);
+            } else {
                 delays.push(SecretDelay { peer_id: row.peer_id, peername: row.name, reason: error.message });
             }
         }
@@ -170,7 +175,7 @@ impl SecretRotation {
         if !is_complete {
             return Ok(());
         }
-        let next = change.next();
+        let next = SecretChange { left_out, ..change.next() };
         if next.phase == Phase::Complete {
             // Refuse the old secret before the proposal, because the leader admits new peers as soon as the proposal is
             // committed.

@@ -76,7 +76,7 @@ fn print(encoding: Encoding, reply: &RotateSecretReply) -> Outcome {
                 Ok(serde_json::json!({"peer": peer, "peername": delay.peername, "reason": delay.reason}))
             });
             let delays: Vec<serde_json::Value> = delays.collect::<Outcome<_>>()?;
-            output::print_json(&serde_json::json!({"phase": phase, "waits_for": delays}))
+            output::print_json(&serde_json::json!({"phase": phase, "waits_for": delays, "left_out": reply.left_out}))
         }
     }
 }
@@ -87,12 +87,16 @@ fn text(reply: &RotateSecretReply) -> String {
         Phase::Distributing => "1/3 Sending the new secret to all peers\n",
         Phase::Switching => "2/3 All peers have the new secret and begin to use it\n",
         Phase::Complete => {
-            "3/3 All peers use the new secret, and the old one is no longer accepted. A silent peer that was being replaced \
-             or removed is left out, and can return only with `ctl rejoin`. New peers need the new secret: see \
+            "3/3 All peers use the new secret, and the old one is no longer accepted. New peers need the new secret: see \
              cluster.secret in the service.json of any peer.\n"
         }
     }
     .to_owned();
+    for name in reply.left_out.iter().filter(|_| reply.phase() == Phase::Complete) {
+        text.push_str(&format!(
+            "    except {name}, which was silent and is being replaced or removed; it can return only with `ctl rejoin`\n"
+        ));
+    }
     for delay in &reply.delays {
         text.push_str(&format!("    waiting for {}: {}\n", delay.peername, delay.reason));
     }
@@ -113,7 +117,7 @@ mod tests {
     #[test]
     fn the_progress_names_the_peers_that_delay_it() {
         let delay = SecretDelay { peername: "peer2".into(), reason: "no connection".into(), ..SecretDelay::default() };
-        let reply = RotateSecretReply { phase: Phase::Distributing.into(), delays: vec![delay] };
+        let reply = RotateSecretReply { phase: Phase::Distributing.into(), delays: vec![delay], left_out: Vec::new() };
         let text = text(&reply);
         assert!(text.starts_with("1/3 ") && text.contains("waiting for peer2: no connection\n"), "{text}");
     }

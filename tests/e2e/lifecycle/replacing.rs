@@ -78,6 +78,8 @@ async fn a_change_of_the_secret_does_not_wait_for_a_peer_that_is_to_be_replaced(
 
     let invitation = invite(&cluster, &["--replace", "peer2"]).await;
 
+    let change = cluster.api(0).rotate_secret(pinfold_proto::types::RotateSecretCall { start: false }).await;
+    assert_eq!(change.unwrap().into_inner().left_out, ["peer2"]);
     let new = Machine::init(&["--join", &invitation]).await;
     let _running = new.start();
     wait_for_text(&new.folder, &["health", "ready"], &format!("the only copy of 1 pin, such as {only}")).await;
