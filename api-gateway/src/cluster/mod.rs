@@ -37,6 +37,7 @@ use pinfold_proto::consensus::secret_client::SecretClient;
 use pinfold_proto::consensus::space_client::SpaceClient;
 use pinfold_proto::consensus::state_client::StateClient;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
+use pinfold_proto::monitor::troubles_client::TroublesClient;
 use pinfold_proto::process::process_client::ProcessClient;
 use pinfold_proto::{consensus, monitor, types};
 use pinfold_transfer::{Arrivals, Transfers};
@@ -93,6 +94,7 @@ pub struct Cluster {
     secret: SecretClient<Channel>,
     state: StateClient<Channel>,
     monitor: MonitorClient<Channel>,
+    troubles: TroublesClient<Channel>,
     node: NodeClient<Channel>,
     pub(crate) last_allocation: last_allocation::LastAllocation,
     last_index: Mutex<LastIndex>,
@@ -169,6 +171,7 @@ impl Cluster {
             state: StateClient::new(to_consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
             accounts: AccountsClient::new(to_consensus.clone()),
             peerset: PeersClient::new(to_consensus).max_decoding_message_size(MAX_MESSAGE_BYTES),
+            troubles: TroublesClient::new(to_monitor.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
             monitor: MonitorClient::new(to_monitor).max_decoding_message_size(MAX_MESSAGE_BYTES),
             node: NodeClient::new(to_connector).max_decoding_message_size(MAX_MESSAGE_BYTES),
             stream_channels: channels.separate(),
@@ -215,6 +218,10 @@ impl Cluster {
 
     pub fn state(&self) -> StateClient<Channel> {
         self.state.clone()
+    }
+
+    pub fn troubles(&self) -> TroublesClient<Channel> {
+        self.troubles.clone()
     }
 
     pub fn monitor(&self) -> MonitorClient<Channel> {

@@ -11,6 +11,17 @@ use pinfold_proto::monitor::Alert;
 /// The leader acts. If it is not eligible, or while its monitor or its gateway is down, the first eligible peer acts whose
 /// own are up. Peers on which another service is down come last.
 pub fn acts(own: &PeerId, view: &View, alerts: &[Alert], is_eligible: impl Fn(&PeerInfo) -> bool) -> bool {
+    acts_before(&[], own, view, alerts, is_eligible)
+}
+
+/// Like [`acts`]. The `limited` peers can do only a part of the job, and stand in only if no other peer can.
+pub fn acts_before(
+    limited: &[PeerId],
+    own: &PeerId,
+    view: &View,
+    alerts: &[Alert],
+    is_eligible: impl Fn(&PeerInfo) -> bool,
+) -> bool {
     let has_alert = |peer: &PeerId, subjects: [&str; 2]| {
         let id = peer.to_bytes();
         let mut firing = alerts.iter().filter(|alert| alert.peer_id == id && alert.resolved_at.is_none());
@@ -21,7 +32,8 @@ pub fn acts(own: &PeerId, view: &View, alerts: &[Alert], is_eligible: impl Fn(&P
 
     let Some(leader) = &view.leader else { return false };
     let eligible = view.peerset.peers.iter().filter(|peer| is_eligible(peer)).map(|peer| &peer.peer_id);
-    let first = eligible.filter(|peer| !is_down(peer)).min_by_key(|peer| (is_impaired(peer), **peer));
+    let first =
+        eligible.filter(|peer| !is_down(peer)).min_by_key(|peer| (is_impaired(peer), limited.contains(peer), **peer));
     let is_unable = is_down(leader) || view.peerset.get(leader).is_some_and(|leader| !is_eligible(leader));
     leader == own || is_unable && first == Some(own)
 }
@@ -90,6 +102,15 @@ mod tests {
             assert_eq!(acting_beside(Some((0, service)), ["1.4"; 3], &[2]), [1]);
             assert_eq!(acting_beside(Some((0, service)), ["1.4"; 3], &[1, 2]), [0]);
         }
+    }
+
+    #[test]
+    fn a_peer_that_can_do_only_a_part_of_the_job_stands_in_last() {
+        let view = view(["1.4"; 3]);
+        let ids: Vec<PeerId> = view.peerset.peers.iter().map(|peer| peer.peer_id).collect();
+        let alerts = [Alert { peer_id: ids[2].to_bytes(), subject: PING.to_owned(), ..Alert::default() }];
+        let acting = |limited: &[PeerId]| [0, 1].map(|at| acts_before(limited, &ids[at], &view, &alerts, |_| true));
+        assert_eq!([acting(&ids[..1]), acting(&ids[..2])], [[false, true], [true, false]]);
     }
 
     #[test]

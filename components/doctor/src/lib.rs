@@ -98,6 +98,7 @@ impl Doctor {
             has_webhook: !self.file.string("monitor.notify_url")?.is_empty(),
             backs_up_without_keys: !self.file.string("backup.target")?.is_empty()
                 && !self.file.bool("backup.target_with_keys")?,
+            refuses_writes: self.file.bool("cluster.follower_mode")?,
             unheard_peers: silent.map(|verdict| verdict.peer_id.clone()).collect(),
         };
         let report = TroubleReport { findings, default_copies: self.file.replication_text()?, duties: Some(duties) };

@@ -11,15 +11,16 @@ mod writer;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use pinfold_common::Result;
 use pinfold_common::idle::doze;
+use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::model::names::{NamesView, current};
 use pinfold_common::program::workers::{Run, Worker};
 use pinfold_common::rpc::channel::call;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
+use pinfold_common::{PeerId, Result};
 use pinfold_proto::consensus::{Consistency, ReadNamesCall};
-use pinfold_proto::monitor::AlertsCall;
+use pinfold_proto::monitor::{AlertsCall, PeerTroubles, ReportsCall};
 use pinfold_proto::types::{Name, Slice};
 use tokio::time::{Instant, sleep};
 
@@ -126,7 +127,19 @@ impl Lists {
             let reply = call("list alerts", READ_DEADLINE, cluster.monitor().alerts(AlertsCall {})).await;
             reply.map(|reply| reply.alerts).unwrap_or_default()
         };
-        acting::acts(&cluster.own, &view, &alerts, |peer| acting::may_stand_in_for_lists(peer, &view))
+        let limited = if alerts.is_empty() { Vec::new() } else { self.refusing_writes().await };
+        acting::acts_before(&limited, &cluster.own, &view, &alerts, |peer| acting::may_stand_in_for_lists(peer, &view))
+    }
+
+    /// These peers cannot upload a shared list.
+    async fn refusing_writes(&self) -> Vec<PeerId> {
+        let mut troubles = self.operations.cluster.troubles();
+        let reply = call("read the reports of the peers", READ_DEADLINE, troubles.reports(ReportsCall {})).await;
+        let refuses = |peer: &PeerTroubles| {
+            peer.report.as_ref().and_then(|report| report.duties.as_ref()).is_some_and(|duties| duties.refuses_writes)
+        };
+        let peers = reply.unwrap_or_default().peers.into_iter().filter(refuses);
+        peers.filter_map(|peer| peer_from_bytes(&peer.peer_id).ok()).collect()
     }
 
     /// `None` if there is nothing to do for this name.
