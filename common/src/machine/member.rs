@@ -17,6 +17,8 @@ pub const JOINING_FILE: &str = "joining.json";
 /// While this file exists in the peer's folder, the connector has not compared its pins with the cluster that the peer has
 /// joined or rejoined by invitation.
 pub const REJOINED_FILE: &str = "rejoined";
+/// While this file exists, an operator has removed the state on purpose, so the peer may create a cluster.
+pub const CLEANED_FILE: &str = "cleaned";
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// Content of `member.json`.

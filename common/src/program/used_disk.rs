@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::Result;
 use crate::config::File;
 use crate::machine::installation::used_disk_advice;
-use crate::machine::member::{MEMBER_FILE, PlannedJoin};
+use crate::machine::member::{CLEANED_FILE, MEMBER_FILE, PlannedJoin};
 use crate::machine::owner::as_owner_of;
 use crate::model::peerset::load_peerset;
 
@@ -23,27 +23,36 @@ pub fn prevent_founding(file: &File) -> Result<Option<String>> {
     if is_used(file)? { plan_to_wait(file.folder()) } else { Ok(None) }
 }
 
-/// The same at a start, when the store may be from an earlier start that has not led to a cluster, or an operator may
-/// have set the state aside in order to create one.
+/// The same at a start, when the store may be from an earlier start that has not led to a cluster.
 ///
 /// The services may start in any order. The connector calls this, then creates `tracker`, and then the store. Others
 /// therefore look for the store first.
 pub fn prevent_founding_at_start(file: &File) -> Result<Option<String>> {
-    if !is_used(file)? {
-        return Ok(None);
-    }
     let folder = file.folder();
-    let peerset = load_peerset(&folder.join("gateway").join("peerset.pb")).ok().flatten().unwrap_or_default();
-    let has_lost_state = !peerset.peers.is_empty() && !folder.join("raft.old.0").exists();
-    if folder.join("tracker").exists() && !has_lost_state {
-        return Ok(None);
+    let is_from_another_peer = is_used(file)? && !folder.join("tracker").exists();
+    // The disk may not be mounted yet.
+    if is_from_another_peer || (is_embedded(file)? && has_lost_state(folder)) {
+        return as_owner_of(folder, || plan_to_wait(folder));
     }
-    as_owner_of(folder, || plan_to_wait(folder))
+    Ok(None)
+}
+
+/// Whether a service remembers a cluster, which no operator has given up. This says nothing about a member.
+fn has_lost_state(folder: &Path) -> bool {
+    let remembers_peers = |service: &&str| {
+        let peerset = load_peerset(&folder.join(service).join("peerset.pb")).ok().flatten();
+        peerset.is_some_and(|peerset| !peerset.peers.is_empty())
+    };
+    ["gateway", "monitor", "tracker"].iter().any(remembers_peers) && !folder.join(CLEANED_FILE).exists()
+}
+
+fn is_embedded(file: &File) -> Result<bool> {
+    Ok(file.string("ipfs.backend")? == "embedded")
 }
 
 fn is_used(file: &File) -> Result<bool> {
     let data = file.folder().join(file.string("ipfs.embedded.folder")?);
-    Ok(file.string("ipfs.backend")? == "embedded" && has_store(&data))
+    Ok(is_embedded(file)? && has_store(&data))
 }
 
 fn plan_to_wait(folder: &Path) -> Result<Option<String>> {

@@ -2,7 +2,7 @@
 //! with the data of another peer, or with an older copy of its own data.
 
 use pinfold_common::machine::installation::{rejoin_advice, with_config};
-use pinfold_common::machine::member::{Member, PlannedJoin, RemovedMarker};
+use pinfold_common::machine::member::{self, Member, PlannedJoin, RemovedMarker};
 
 use crate::config::{Config, known_peers};
 use crate::error::{Error, Result};
@@ -134,6 +134,7 @@ pub async fn count_start(config: &Config, member: Member, stores: &Stores) -> Re
     let member = Member { starts, ..member };
     member.save(&config.folder).map_err(Error::disk)?;
     PlannedJoin::remove(&config.folder).map_err(Error::disk)?;
+    member::remove(&config.folder, member::CLEANED_FILE).map_err(Error::disk)?;
     Ok(member)
 }
 

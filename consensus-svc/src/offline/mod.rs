@@ -172,6 +172,8 @@ fn clean(config: &OfflineConfig, folder: StateFolder, arguments: &CleanArgs) -> 
     let old = set_aside(&config.raft, &config.folder, config.backups_rotate)?;
     // Release the lock, because its file was moved together with the folder.
     drop(folder);
+    let marker = config.folder.join(member::CLEANED_FILE);
+    std::fs::write(&marker, b"").map_err(|error| io_failed("write", &marker, &error))?;
     member::forget(&config.folder)?;
     match old {
         Some(old) => {

@@ -230,11 +230,7 @@ const OF_OTHER_CLUSTER: &str = "on hold: these pins belong to another cluster, w
 async fn list_held(shared: &Shared, replies: &mpsc::Sender<Result<HeldReply, Status>>) {
     let is_foreign = crate::tracker::provenance::has_changed(shared.node.as_ref()).await;
     let explain = |unpin: HeldUnpin| {
-        if is_foreign && unpin.cause() == Cause::Adopted {
-            HeldUnpin { why: OF_OTHER_CLUSTER.to_owned(), ..unpin }
-        } else {
-            unpin
-        }
+        if is_foreign { HeldUnpin { why: OF_OTHER_CLUSTER.to_owned(), ..unpin } } else { unpin }
     };
     for (reason, cause) in [(HoldReason::Guarded, Cause::Guard), (HoldReason::Adopted, Cause::Adopted)] {
         let mut after = CidBytes::default();

@@ -86,7 +86,10 @@ async fn a_peer_that_has_lost_only_its_state_founds_no_cluster() {
     let running = machine.start();
     wait_for_text(&machine.folder, &["health"], "All is well").await;
     stop(running).await;
-    std::fs::remove_dir_all(machine.folder.join("raft")).unwrap();
+    // A conversion of the state leaves such a folder too, and the disk may be mounted later.
+    std::fs::rename(machine.folder.join("raft"), machine.folder.join("raft.old.0")).unwrap();
+    std::fs::rename(machine.folder.join("ipfs"), machine.folder.join("unmounted")).unwrap();
+    std::fs::remove_dir_all(machine.folder.join("gateway")).unwrap();
     std::fs::remove_file(machine.folder.join("member.json")).unwrap();
 
     let notes = ctl_prints(&machine.folder, &["init", "--if-missing"]).await;
