@@ -56,6 +56,7 @@ fn local_status(repin: &Repin) -> RepinStatusReply {
         pins_per_second: moving::pins_per_second(repin, &facts),
         under_replicated: status.under_replicated,
         lost: status.lost,
+        at_least: repin.is_count_partial.load(std::sync::atomic::Ordering::Relaxed),
         unsatisfied: status.unsatisfied.total,
         unconfirmed: status.leaving,
         moved: status.moved,

@@ -164,6 +164,7 @@ impl Repin {
         counted.has_spreading_stalled = counter.spreading.observe(spreadable, counted.on_their_way, now);
         counted.publish();
         self.lost.store(counted.lost.count, Ordering::Relaxed);
+        self.is_count_partial.store(counted.is_partial, Ordering::Relaxed);
 
         let counted = Arc::new(counted);
         let max_age = (started.elapsed() * AGE_FACTOR).min(MAX_AGE);

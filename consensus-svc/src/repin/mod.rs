@@ -26,7 +26,7 @@ mod status;
 mod walk;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -71,6 +71,8 @@ pub struct Repin {
     counter: tokio::sync::Mutex<Counter>,
     /// Number of lost pins in the last count.
     lost: AtomicU64,
+    /// Whether that count was partial.
+    is_count_partial: AtomicBool,
     /// The last count of badly spread pins. `None` before the first one.
     spread: parking_lot::Mutex<Option<Spread>>,
     /// The last answer of the local monitor.
@@ -89,6 +91,7 @@ impl Repin {
             mean_item_bytes: AtomicU64::new(0),
             counter: tokio::sync::Mutex::default(),
             lost: AtomicU64::new(0),
+            is_count_partial: AtomicBool::new(false),
             spread: parking_lot::Mutex::default(),
             sites: parking_lot::Mutex::default(),
             debt: parking_lot::Mutex::new(ByteDebt::new(Instant::now())),

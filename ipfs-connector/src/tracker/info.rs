@@ -38,8 +38,11 @@ impl Context {
 
 /// Returns the statuses in the table that can match `filter`. The table does not show that a pin is running, so a
 /// filter for running pins also selects queued and failed pins.
-pub fn stored_statuses(filter: Filter) -> u32 {
+pub fn stored_statuses(filter: Filter, context: &Context) -> u32 {
     let mut statuses = filter.0;
+    if statuses & context.shown(TrackerStatus::Pinned).bit() != 0 {
+        statuses |= TrackerStatus::Pinned.bit();
+    }
     if statuses & TrackerStatus::Pinning.bit() != 0 {
         statuses |=
             TrackerStatus::PinQueued.bit() | TrackerStatus::PinError.bit() | TrackerStatus::UnexpectedlyUnpinned.bit();
@@ -154,6 +157,9 @@ mod tests {
 
     #[test]
     fn a_filter_on_running_items_reads_all_rows_that_may_be_running() {
+        let of_failed_disk = Context::new([].into(), &State { unreadable: Some("gone".into()), ..State::default() });
+        assert_eq!(stored_statuses(Filter(2), &of_failed_disk), 2 + 16);
+        let stored_statuses = |filter| stored_statuses(filter, &Context::new([].into(), &State::default()));
         assert_eq!(stored_statuses(Filter::ALL), 0);
         assert_eq!(stored_statuses(Filter(16)), 16);
         assert_eq!(stored_statuses(Filter(32 + 16)), 16 + 32 + 512 + 4 + 4096);

@@ -136,7 +136,7 @@ impl Tracker {
         if filter.0 != 0 && filter.0 & !in_flight == 0 {
             return self.page_of_running(after, filter).await;
         }
-        let items = self.store.page(after, info::stored_statuses(filter), PAGE).await?;
+        let items = self.store.page(after, info::stored_statuses(filter, &self.context()), PAGE).await?;
         let next = if items.len() == PAGE { items.last().map(|item| item.cid.clone()) } else { None };
         Ok(Page { infos: self.infos(&items, filter), next })
     }

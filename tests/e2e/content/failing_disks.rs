@@ -146,6 +146,8 @@ async fn a_copy_on_a_dead_disk_counts_nowhere_until_the_disk_is_back() {
     }
     let explained = cluster.run_ctl(0, &["pin", "explain", &cid]).await.1;
     assert!(explained.contains("1 complete") && explained.contains("peer1/ipfs has failed"), "{explained}");
+    assert!(cluster.run_ctl(0, &["status", "--filter=error"]).await.1.contains(&cid));
+    assert!(cluster.ctl_prints(0, &["repin", "status"]).await.contains("at least"));
     eventually("the copy in the index", || is_found_as("cluster_error")).await;
     disk.power_on();
     until_copy_on(&cluster, 1, &cid).await;

@@ -280,7 +280,10 @@ impl Listing {
             }
         });
         let entries: Vec<api::PeerStatus> = entries.collect();
-        let has_answer = entries.iter().any(|entry| entry.status != TrackerStatus::ClusterError.to_proto() as i32);
+        // A peer that reports `cluster_error` itself gives a reason.
+        let has_answer = entries.iter().any(|entry| {
+            entry.status != TrackerStatus::ClusterError.to_proto() as i32 || entry.reason() != types::Reason::None
+        });
         // With a filter, at least one peer must have reported a matching status. Errors alone do not match.
         if entries.is_empty() || self.filter != Filter::ALL && !has_answer {
             return None;

@@ -63,9 +63,10 @@ fn text(status: &RepinStatusReply) -> String {
     }
     let _ = writeln!(
         text,
-        "  > Under-replicated: {}, without any available copy: {}",
+        "  > Under-replicated: {}, without any available copy: {}{}",
         number_text(status.under_replicated),
-        number_text(status.lost)
+        number_text(status.lost),
+        if status.at_least { " (at least; some copies could not be counted)" } else { "" }
     );
     let _ = writeln!(text, "  > Cannot get more copies now: {}", number_text(status.unsatisfied));
     let moved = number_text(status.moved);
@@ -122,6 +123,7 @@ fn json(status: &RepinStatusReply) -> serde_json::Value {
         "mean_item_bytes": status.mean_item_bytes,
         "under_replicated": status.under_replicated,
         "lost": status.lost,
+    "at_least": status.at_least,
         "unsatisfied": status.unsatisfied,
         "unconfirmed": status.unconfirmed,
         "moved": status.moved,
