@@ -43,24 +43,28 @@ pub fn statements(survival: &SurvivalReply) -> Vec<Statement> {
     statements
 }
 
+fn newly_unreadable(outage: &Outage) -> u64 {
+    outage.unreadable_pins.saturating_sub(outage.already_unreadable_pins)
+}
+
 /// Describes the worst of these outages, in each respect. If they differ, names the one that is meant.
 pub fn consequence(outages: &[&Outage], survival: &SurvivalReply) -> String {
-    let Some(worst) = outages.iter().max_by_key(|outage| outage.unreadable_pins) else { return String::new() };
+    let Some(worst) = outages.iter().max_by_key(|outage| newly_unreadable(outage)) else { return String::new() };
     if worst.peers.len() == survival.peers.len() {
         return "everything is down until it returns".to_owned();
     }
-    let content = match (worst.unreadable_pins, worst.other_unreadable_pins) {
+    let content = match (newly_unreadable(worst), worst.other_unreadable_pins + worst.already_unreadable_pins) {
         (0, 0) => "all content stays readable".to_owned(),
         (0, _) => "no further content becomes unreadable".to_owned(),
-        (pins, _) => {
-            let verb = if pins == 1 { "becomes" } else { "become" };
+        _ => {
+            let verb = if worst.unreadable_pins == 1 { "becomes" } else { "become" };
             let which = if outages.len() > 1 { format!(" without {}", worst.name) } else { String::new() };
             format!("{} {verb} unreadable{which}{}", unreadable(worst, survival), by_choice(worst))
         }
     };
     let stopping: Vec<&&Outage> = outages.iter().filter(|outage| outage.changes_stop).collect();
     let changes = match stopping.as_slice() {
-        [] if worst.unreadable_pins == 0 => ", and changes go on".to_owned(),
+        [] if newly_unreadable(worst) == 0 => ", and changes go on".to_owned(),
         [] => "; changes go on".to_owned(),
         [first, ..] if stopping.len() < outages.len() => {
             let others = if stopping.len() > 1 { ", among others" } else { "" };
@@ -101,7 +105,7 @@ pub fn prediction(outage: &Outage, survival: &SurvivalReply) -> String {
         text += " New pins and uploads with the default number of copies would be refused, because too few peers with room remain.";
     }
     if outage.other_unreadable_pins > 0 {
-        text += &format!(" Already unreadable: {}.", count(outage.other_unreadable_pins, "pin"));
+        text += &format!(" Already without a copy on a working peer: {}.", count(outage.other_unreadable_pins, "pin"));
     }
     match lack(outage) {
         _ if outage.changes_stop => {}
@@ -228,8 +232,9 @@ mod tests {
     fn peers_on_one_machine_are_judged_by_themselves_too() {
         let machine = Outage { peers: vec![Vec::new(); 3], ..outage(Scope::Machine, "127.0.0.1") };
         let lost = |name| Outage { other_unreadable_pins: 1, ..outage(Scope::Peer, name) };
+        let with_damaged_copy = Outage { unreadable_pins: 1, already_unreadable_pins: 1, ..outage(Scope::Peer, "c") };
         assert_eq!(
-            lines(vec![lost("a"), lost("b"), lost("c"), machine]),
+            lines(vec![lost("a"), lost("b"), with_damaged_copy, machine]),
             [
                 "If one peer fails: no further content becomes unreadable, and changes go on",
                 "If the machine fails: everything is down until it returns",

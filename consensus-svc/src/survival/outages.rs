@@ -144,6 +144,7 @@ impl Situation {
             }
             if copies.is_unreadable {
                 outage.other_unreadable_pins -= copies.pins;
+                outage.already_unreadable_pins += copies.pins;
             }
             if scope == Scope::Chosen {
                 let wanted = MAX_NAMED - outage.unreadable_cids.len();
