@@ -28,6 +28,13 @@ const MAX_OWN_ADDRESSES: usize = 8;
 const SECRET_DEADLINE: Duration = Duration::from_secs(20);
 const SECRET_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+fn secret_is_changing() -> Error {
+    Error::unavailable(
+        "the cluster secret is being changed, and no peer can join before the change is complete; `ctl secret rotate` shows \
+         for which peers it waits",
+    )
+}
+
 impl Operations {
     /// Returns an invitation. Only an administrator who has logged in gets the cluster secret.
     pub async fn invite(&self, user: &User, request: api::InviteRequest) -> Result<api::InviteReply> {
@@ -37,13 +44,12 @@ impl Operations {
             audit::record(user, "invite peers", &audit::WHOLE, &invited);
             return invited;
         }
-        let replacement = self.replacement(user, &request).await;
-        // The change of the secret no longer waits for the replaced peer.
-        let deadline = Instant::now() + SECRET_DEADLINE;
-        while replacement.is_ok() && self.cluster.secrets().accepted.len() > 1 && Instant::now() < deadline {
-            sleep(SECRET_POLL_INTERVAL).await;
-        }
-        let invited = replacement.and_then(|replacement| self.invitation(user, Some(replacement)));
+        let invited = async {
+            let (replacement, coming_secret) = self.replacement(user, &request).await?;
+            self.wait_for_secret(&coming_secret).await?;
+            self.invitation(user, Some(replacement))
+        };
+        let invited = invited.await;
         audit::record(user, "invite a replacement", &audit::peer_name(&request.replace), &invited);
         invited
     }
@@ -65,7 +71,24 @@ impl Operations {
         call("ask for the invitations", WRITE_DEADLINE, self.cluster.peerset().invitations(request)).await
     }
 
-    async fn replacement(&self, user: &User, request: &api::InviteRequest) -> Result<types::Replacement> {
+    /// A change of the secret no longer waits for a peer that is to be replaced. `coming` is the fingerprint of the new
+    /// secret, or empty.
+    async fn wait_for_secret(&self, coming: &str) -> Result<()> {
+        let deadline = Instant::now() + SECRET_DEADLINE;
+        loop {
+            let secrets = self.cluster.secrets();
+            if secrets.accepted.len() <= 1 && (coming.is_empty() || secrets.used.fingerprint() == coming) {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(secret_is_changing());
+            }
+            sleep(SECRET_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Also returns [`InvitationsReply::coming_secret`].
+    async fn replacement(&self, user: &User, request: &api::InviteRequest) -> Result<(types::Replacement, String)> {
         let peer = peer_from_bytes(&request.replace)?;
         let view = self.cluster.view();
         let old = view.peerset.get(&peer).ok_or_else(|| Error::not_found(format!("peer {peer} is not a member")))?;
@@ -73,28 +96,26 @@ impl Operations {
             return Err(Error::rejected("this peer is running; ask another one, and stop this one before the join"));
         }
         let open = InvitationsCall { open: request.replace.clone(), ..InvitationsCall::default() };
-        let records = match self.change_invitations(open).await {
+        let InvitationsReply { invitations: records, coming_secret } = match self.change_invitations(open).await {
             // The cluster has no leader, or one with 0.5.0.
-            Err(error) if matches!(error.code, Code::Unavailable | Code::Incompatible) => Vec::new(),
-            reply => reply?.invitations,
+            Err(error) if matches!(error.code, Code::Unavailable | Code::Incompatible) => InvitationsReply::default(),
+            reply => reply?,
         };
-        Ok(types::Replacement {
+        let replacement = types::Replacement {
             id: records.iter().find(|record| record.peer_id == request.replace).map_or(0, |record| record.id),
             node_id: old.node_id,
             peername: old.name.clone(),
             zone: self.zones(user).await?.remove(&request.replace).unwrap_or_default(),
             witness: old.witness,
             force: request.force,
-        })
+        };
+        Ok((replacement, coming_secret))
     }
 
     fn invitation(&self, user: &User, replacement: Option<types::Replacement>) -> Result<api::InviteReply> {
         let secrets = self.cluster.secrets();
         if secrets.accepted.len() > 1 {
-            return Err(Error::unavailable(
-                "the cluster secret is being changed, and no peer can join before the change is complete; `ctl secret \
-                 rotate` shows for which peers it waits",
-            ));
+            return Err(secret_is_changing());
         }
         let mut peerset = self.cluster.view().peerset.clone();
         let is_alone = peerset.peers.len() == 1;

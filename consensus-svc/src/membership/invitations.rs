@@ -14,6 +14,7 @@ use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::{InvitationsCall, InvitationsReply, OpenInvitation};
 
 use super::checks::responding;
+use super::secret_change::SecretChange;
 use super::{Membership, propose};
 use crate::cluster::{Cluster, Origin, Retry};
 
@@ -72,9 +73,8 @@ pub fn end_earlier(settings: &mut Settings, node_id: u64) {
     settings.insert(key(node_id), ENDED.to_owned());
 }
 
-/// Ends all invitations, because the secret in them is about to be retired.
+/// Ends all invitations, because the secret in them is about to be retired. The caller has the turn.
 pub(super) async fn end_all(membership: &Membership, term: u64) -> Result<()> {
-    let _turn = membership.invitations.lock().await;
     for node_id in records(&membership.cluster.state.facts().settings).into_keys() {
         save(&membership.cluster, term, node_id, None).await?;
     }
@@ -106,7 +106,11 @@ pub async fn change(membership: &Membership, call: InvitationsCall, origin: Orig
             let row = facts.peers.members().find(|row| row.node_id == node_id)?;
             Some(OpenInvitation { id, peer_id: row.peer_id.clone(), peername: row.name.clone(), created_seconds })
         };
-        Ok(InvitationsReply { invitations: records(&facts.settings).into_iter().filter_map(describe).collect() })
+        let change = SecretChange::of(&facts.settings).filter(SecretChange::is_running);
+        Ok(InvitationsReply {
+            invitations: records(&facts.settings).into_iter().filter_map(describe).collect(),
+            coming_secret: change.map(|change| change.fingerprint).unwrap_or_default(),
+        })
     };
     cluster.at_leader(origin, &call, Retry::Always, |term| as_leader(term)).await
 }

@@ -62,6 +62,8 @@ impl SecretRotation {
                 // Check that this peer still leads, because a newer leader may have completed the change.
                 cluster.raft.read_index_in_term(term).await?;
             } else {
+                // An invitation that is asked for from now on must get the new secret, and must not be ended.
+                let _turn = self.membership.invitations.lock().await;
                 self.check_members().await?;
                 invitations::end_all(&self.membership, term).await?;
                 self.begin(last.as_ref(), term).await?;

@@ -20,7 +20,7 @@ pub enum Secret {
     /// Replace the cluster secret on all peers while the cluster runs.
     ///
     /// Anyone who has the secret can join the cluster. If you no longer trust a peer, remove it with `ctl peers rm`,
-    /// and then change the secret.
+    /// and then change the secret. All earlier invitations end.
     ///
     /// If this command is interrupted, the cluster continues the change. Run the command again to see the progress. The
     /// change ends only when every peer has the new secret, so start, replace or remove peers that are offline. Until then, the
