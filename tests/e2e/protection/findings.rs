@@ -109,7 +109,8 @@ async fn a_stopped_peer_is_shown_everywhere_until_it_runs_again() {
     let watched = Watched::start(3, Vec::new()).await;
     let stopped = watched.cluster.peer(2);
     super::wait_until_protected(&watched.cluster, 0).await;
-    stopped.stop().await;
+    // During an orderly stop, the monitor may also report the services that end before it.
+    stopped.kill().await;
     let (what, command) = watched.see("alert").await;
     assert_eq!((what.as_str(), command.as_str()), ("peer2 does not respond.", "ctl doctor"));
 
