@@ -17,7 +17,7 @@ const LENGTH_SHIFT: u32 = 32;
 pub(crate) const SHORT_BYTES: usize = 6;
 
 /// Shows quickly that the data of a large block is what it was when its hash was checked.
-pub(crate) type Checksum = [u8; 16];
+pub type Checksum = [u8; 16];
 
 impl Key {
     pub fn of(cid: &Cid) -> Key {

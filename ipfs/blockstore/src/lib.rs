@@ -15,6 +15,7 @@ mod files;
 mod graph;
 pub mod key;
 mod lookup;
+pub mod packs;
 mod pin_state;
 mod readable_pages;
 pub mod recent;
