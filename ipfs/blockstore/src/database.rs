@@ -29,6 +29,9 @@ const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 /// On a disk with less free space, the WAL is kept so small that it fits into the reserve. Normally, it grows to 16 MB.
 const NEARLY_FULL_BYTES: u64 = 64 * 1024 * 1024;
+/// Otherwise, only an unusual transaction makes the WAL shrink again. Overwriting it costs a hard disk fewer seeks than
+/// letting it grow.
+const MAX_WAL_BYTES: u64 = 64 * 1024 * 1024;
 const SMALL_WAL_PAGES: u32 = 16;
 /// How every database of the store begins: the name of the format, and the size of a page.
 const HEADER_START: &[u8] = b"SQLite format 3\0\x40\x00";
@@ -75,10 +78,12 @@ impl Database {
     fn new(folder: &Path, shutdown: &Shutdown) -> Database {
         let path = folder.join(FILE);
         let mut writing = pinfold_sqlite::writer(&path, WRITER_CACHE_KIB, Durability::AtCommit)
-            .pragma("journal_size_limit", RESERVE_BYTES.to_string())
+            .pragma("journal_size_limit", MAX_WAL_BYTES.to_string())
             .pragma("temp_store", "memory");
         if Disk::of(folder).is_ok_and(|disk| disk.free_bytes < NEARLY_FULL_BYTES) {
-            writing = writing.pragma("wal_autocheckpoint", SMALL_WAL_PAGES.to_string());
+            writing = writing
+                .pragma("wal_autocheckpoint", SMALL_WAL_PAGES.to_string())
+                .pragma("journal_size_limit", RESERVE_BYTES.to_string());
         }
         // Setting these options writes to the file.
         if !path.metadata().is_ok_and(|file| file.len() > 0) {
