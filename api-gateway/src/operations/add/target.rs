@@ -11,6 +11,7 @@ use pinfold_common::model::reservation::RECORDS_VERSION;
 use pinfold_common::rpc::channel::{call, explain, traced};
 use pinfold_common::rpc::wire_version::minor;
 use pinfold_common::{Cid, Error, PeerId, Result};
+use pinfold_proto::connector::blocks_client::BlocksClient;
 use pinfold_proto::connector::{
     OfferCall, OfferReply, PinnedCall, PutBlocks, PutBlocksReply, TrackerStatusCall, UnfinishedUploadCall,
     UnfinishedUploadReply,
@@ -18,14 +19,18 @@ use pinfold_proto::connector::{
 use pinfold_proto::consensus::{AllocateCall, DecideCall, KeepUploadCall, PinCall, decide_call};
 use pinfold_proto::consensus::{Consistency, ReserveCall, ReserveReply, UseLinkCall, UseLinkReply};
 use pinfold_proto::types::PinInfo;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tracing::Instrument as _;
 
 use crate::cluster::WRITE_DEADLINE;
 use crate::cluster::{Cluster, PEER_DEADLINE, READ_DEADLINE, fanout};
 
 /// Timeout for telling a peer about the pins of an upload. It is short, because the upload succeeds anyway.
 const REPORT_DEADLINE: Duration = Duration::from_secs(1);
+/// Maximum number of reports for which no upload waits.
+const MAX_BACKGROUND_REPORTS: usize = 1024;
 /// A report that has failed is repeated this often in the background.
 const LATE_REPORTS: u32 = 60;
 const LATE_REPORT_PAUSE: Duration = Duration::from_secs(2);
@@ -146,21 +151,20 @@ impl Target for Cluster {
     }
 
     async fn report_pinned(&self, peer: PeerId, report: PinnedCall) -> Result<()> {
-        let mut blocks = self.blocks(&self.member(&peer)?);
-        const WHAT: &str = "report the pins of an upload";
-        let reported = call(WHAT, REPORT_DEADLINE, blocks.pinned(traced(report.clone()))).await;
-        if reported.is_err() && report.hold != 0 {
-            // Otherwise, the peer serves the content for an hour, even if it is refused or unpinned.
-            tokio::spawn(async move {
-                for _ in 0..LATE_REPORTS {
-                    if call(WHAT, PEER_DEADLINE, blocks.pinned(report.clone())).await.is_ok() {
-                        return;
-                    }
-                    tokio::time::sleep(LATE_REPORT_PAUSE).await;
-                }
-            });
-        }
-        reported.map(drop)
+        static BACKGROUND: Semaphore = Semaphore::const_new(MAX_BACKGROUND_REPORTS);
+        // A receiver has already retried the pins that were waiting for the blocks. But a client that repeats an upload
+        // with a key must find it ended.
+        let can_wait = report.hold != 0 && report.upload.is_empty() && !report.is_refused;
+        let reporting = send_report(self.blocks(&self.member(&peer)?), report);
+        let Some(permit) = BACKGROUND.try_acquire().ok().filter(|_| can_wait) else { return reporting.await };
+        let in_background = async move {
+            if let Err(error) = reporting.await {
+                tracing::debug!(%peer, %error, "cannot report that an upload is pinned");
+            }
+            drop(permit);
+        };
+        tokio::spawn(in_background.in_current_span());
+        Ok(())
     }
 
     async fn allocate(&self, options: &PinOptions, user_allocations: &[PeerId], size_bytes: u64) -> Result<Allocation> {
@@ -227,4 +231,21 @@ impl Target for Cluster {
         let pin = reply.pin.ok_or_else(|| Error::internal("the reply of consensus-svc contains no pin"))?;
         Ok(Pinned { pin: pin.try_into()?, index: reply.index, departing: peers_from_bytes(&reply.departing)? })
     }
+}
+
+async fn send_report(mut blocks: BlocksClient<Channel>, report: PinnedCall) -> Result<()> {
+    const WHAT: &str = "report the pins of an upload";
+    let reported = call(WHAT, REPORT_DEADLINE, blocks.pinned(traced(report.clone()))).await;
+    if reported.is_err() && report.hold != 0 {
+        // Otherwise, the peer serves the content for an hour, even if it is refused or unpinned.
+        tokio::spawn(async move {
+            for _ in 0..LATE_REPORTS {
+                if call(WHAT, PEER_DEADLINE, blocks.pinned(report.clone())).await.is_ok() {
+                    return;
+                }
+                tokio::time::sleep(LATE_REPORT_PAUSE).await;
+            }
+        });
+    }
+    reported.map(drop)
 }
