@@ -121,7 +121,7 @@ fn crates_depend_in_one_direction() {
         ("tests/support", vec![]),
         ("tests/runner", vec![]),
         ("tests/http", vec!["tests/support"]),
-        ("tests", with(&["ctl", "tests/support", "tests/http"])),
+        ("tests", with(&["ctl", "ipfs/blockstore", "tests/support", "tests/http"])),
         ("tests/bench", with(&["ctl", "tests/support", "tests/http", "tests"])),
         ("tests/simulation", vec![]),
         ("tests/soak", with(&["components/client", "ctl", "tests/support", "tests/http", "tests"])),

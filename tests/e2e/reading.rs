@@ -117,19 +117,8 @@ async fn ctl_add_shows_a_url_that_opens_the_file() {
     assert_eq!((answer.status, answer.text().as_str()), (200, "hello"));
 }
 
-/// Returns the path of the file in which an embedded node stores this block.
-fn block_file(folder: &Path, data: &[u8]) -> Option<PathBuf> {
-    std::fs::read_dir(folder).ok()?.flatten().find_map(|entry| {
-        let metadata = entry.metadata().ok()?;
-        if metadata.is_dir() {
-            return block_file(&entry.path(), data);
-        }
-        (metadata.len() == data.len() as u64 && std::fs::read(entry.path()).ok()? == data).then(|| entry.path())
-    })
-}
-
 /// The download fails in the middle of a file. When it is repeated, `ctl` must not download the saved part again. To
-/// prove this, the blocks of this part are removed from the peer.
+/// prove this, the blocks of this part are damaged on the peer.
 // guarantees: D11
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_download_continues_and_never_shows_an_incomplete_file() {
@@ -140,24 +129,23 @@ async fn an_interrupted_download_continues_and_never_shows_an_incomplete_file() 
     std::fs::write(&original, &data).unwrap();
     let cid = cluster.ctl_prints(0, &["add", "-Q", "--cid-version", "1", text(&original)]).await;
     let cid = cid.trim();
-    let blocks = cluster.peer(0).folder.join("ipfs/blocks");
     let chunk = |number: usize| &data[number * CHUNK_BYTES..(number + 1) * CHUNK_BYTES];
-    let [early, late] = [2, 17].map(|number| block_file(&blocks, chunk(number)).expect("the file of the block"));
+    let [early, late] = [2, 17].map(|number| pinfold_tests::stored::find(cluster.peer(0), chunk(number)).unwrap());
 
-    std::fs::write(&late, content::bytes(61, CHUNK_BYTES)).unwrap();
+    late.write(&content::bytes(61, CHUNK_BYTES)).unwrap();
     let get = ["get", cid, "-o", text(&copy)];
     let (code, _, errors) = cluster.run_ctl(0, &get).await;
     assert!(code == 2 && errors.contains("no peer has this content"), "{code} {errors}");
     assert!(!copy.join(cid).exists());
 
-    std::fs::remove_file(&early).unwrap();
-    std::fs::write(&late, chunk(17)).unwrap();
+    early.write(&content::bytes(62, CHUNK_BYTES)).unwrap();
+    late.write(chunk(17)).unwrap();
     cluster.ctl_prints(0, &get).await;
     assert!(std::fs::read(copy.join(cid)).unwrap() == data);
     assert_eq!(std::fs::read_dir(&copy).unwrap().count(), 1, "no temporary files remain");
 
     std::fs::write(copy.join(cid), "mine").unwrap();
-    std::fs::write(&early, chunk(2)).unwrap();
+    early.write(chunk(2)).unwrap();
     let (code, _, errors) = cluster.run_ctl(0, &get).await;
     assert!(code == 1 && errors.contains("--force"), "{code} {errors}");
     assert_eq!(std::fs::read(copy.join(cid)).unwrap(), b"mine");

@@ -1,6 +1,6 @@
 //! A cluster whose peers are in different places, joined by a [`Wan`]. They have the settings that `ctl init` writes.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -64,9 +64,9 @@ impl Sites {
         (0..self.daemons.len()).map(|site| self.log(site).matches("the leader is now").count()).sum()
     }
 
-    /// The size of the blocks that have files of their own.
+    /// The size of the large blocks.
     pub fn stored_bytes(&self, site: usize) -> u64 {
-        size_of_tree(&self.path(&format!("peer{site}/ipfs/blocks")))
+        crate::stored::bytes_in(&self.path(&format!("peer{site}")))
     }
 
     fn id(&self, site: usize) -> String {
@@ -121,12 +121,5 @@ impl Drop for Sites {
         if std::thread::panicking() {
             (0..self.daemons.len()).for_each(|site| eprintln!("--- peer{site}\n{}", self.log(site)));
         }
-    }
-}
-
-fn size_of_tree(path: &Path) -> u64 {
-    match std::fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| size_of_tree(&entry.path())).sum(),
-        Err(_) => path.metadata().map_or(0, |file| file.len()),
     }
 }

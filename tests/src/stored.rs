@@ -1,9 +1,13 @@
-//! Content whose blocks a test can find on the disks of the peers, and damage. This works with both kinds of IPFS node,
-//! because both store a large raw block as a file with the same bytes.
+//! Content whose blocks a test can find on the disks of the peers, and damage. Kubo and the embedded nodes of earlier
+//! releases store a large raw block as a file with the same bytes, and this release as a record in a pack.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ctl::local::peer::Peer;
+use ipfs_blockstore::MAX_SMALL_BYTES;
+use ipfs_blockstore::packs::{Packs, Place};
 
 use crate::content;
 
@@ -27,30 +31,67 @@ pub enum Damage {
     Delete,
 }
 
-/// Damages the block of a piece. Returns false if the peer does not have it.
+/// Where the data of a large block is.
+pub struct Location {
+    path: PathBuf,
+    /// `None` if the block has the file to itself.
+    offset: Option<u64>,
+    size: u64,
+}
+
+impl Location {
+    fn read(&self) -> Option<Vec<u8>> {
+        let mut data = vec![0; self.size as usize];
+        File::open(&self.path).ok()?.read_exact_at(&mut data, self.offset.unwrap_or(0)).ok()?;
+        Some(data)
+    }
+
+    /// Replaces the data by as many other bytes.
+    pub fn write(&self, data: &[u8]) -> std::io::Result<()> {
+        File::options().write(true).open(&self.path)?.write_all_at(data, self.offset.unwrap_or(0))
+    }
+}
+
+/// Finds the intact copy of a large block.
+pub fn find(peer: &Peer, data: &[u8]) -> Option<Location> {
+    let is_it = |block: &Location| block.size == data.len() as u64 && block.read().is_some_and(|found| found == data);
+    large_blocks(&peer.folder).into_iter().find(is_it)
+}
+
+/// Damages the block of a piece. Returns false if the peer does not have it. In a pack, the data of an empty or deleted
+/// block is zeros.
 pub fn damage(peer: &Peer, piece: u64, how: Damage) -> bool {
     let mut data = file(&[piece]);
-    let Some((path, _)) = pieces_of(peer).into_iter().find(|(_, stored)| *stored == data) else { return false };
+    let Some(block) = find(peer, &data) else { return false };
     data[PIECE_BYTES / 2] ^= 1;
-    let damaged = match how {
-        Damage::FlipBit => std::fs::write(path, data),
-        Damage::Empty => std::fs::write(path, []),
-        Damage::Delete => std::fs::remove_file(path),
+    let damaged = match (how, block.offset) {
+        (Damage::FlipBit, _) => block.write(&data),
+        (Damage::Empty | Damage::Delete, Some(_)) => block.write(&vec![0; PIECE_BYTES]),
+        (Damage::Empty, None) => std::fs::write(block.path, []),
+        (Damage::Delete, None) => std::fs::remove_file(block.path),
     };
     damaged.is_ok()
 }
 
-/// Flips a bit in the database of a stopped embedded node, wherever it contains these bytes. Returns how often it does.
-pub fn damage_database(peer: &Peer, part: &[u8]) -> usize {
+/// Deletes the files of all packs of an embedded node.
+pub fn delete_packs(peer: &Peer) {
+    for path in files_below(&peer.folder.join("ipfs/packs")) {
+        std::fs::remove_file(path).expect("the pack can be deleted");
+    }
+}
+
+/// Flips a bit in the database and the packs of a stopped embedded node, wherever they contain these bytes. Returns how
+/// often they do.
+pub fn damage_store(peer: &Peer, part: &[u8]) -> usize {
     let mut count = 0;
-    for name in ["ipfs/store.db", "ipfs/store.db-wal"] {
-        let path = peer.folder.join(name);
+    let databases = ["ipfs/store.db", "ipfs/store.db-wal"].map(|name| peer.folder.join(name));
+    for path in databases.into_iter().chain(files_below(&peer.folder.join("ipfs/packs"))) {
         let Ok(mut bytes) = std::fs::read(&path) else { continue };
         let places: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(part)).collect();
         for at in &places {
             bytes[at + part.len() - 1] ^= 1;
         }
-        std::fs::write(path, bytes).expect("the database is writable");
+        std::fs::write(path, bytes).expect("the file is writable");
         count += places.len();
     }
     count
@@ -66,22 +107,45 @@ pub fn intact(peer: &Peer, pieces: &[u64]) -> Vec<u64> {
     let stored = pieces_of(peer);
     let is_intact = |piece: &u64| {
         let wanted = file(&[*piece]);
-        stored.iter().any(|(_, data)| *data == wanted)
+        stored.contains(&wanted)
     };
     pieces.iter().copied().filter(is_intact).collect()
 }
 
-/// The size of the files in which an embedded node keeps its large blocks.
+/// The size of the large blocks of a peer.
 pub fn bytes_of_blocks(peer: &Peer) -> u64 {
-    let paths = files_below(&peer.folder.join("ipfs/blocks"));
-    paths.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
+    bytes_in(&peer.folder)
 }
 
-/// The paths and contents of all blocks that have the size of a piece.
-fn pieces_of(peer: &Peer) -> Vec<(PathBuf, Vec<u8>)> {
-    let paths = ["ipfs/blocks", "kubo/blocks"].into_iter().flat_map(|blocks| files_below(&peer.folder.join(blocks)));
-    let pieces = paths.filter(|path| path.metadata().is_ok_and(|file| file.len() == PIECE_BYTES as u64));
-    pieces.filter_map(|path| std::fs::read(&path).ok().map(|data| (path, data))).collect()
+/// The same for the folder of a peer.
+pub fn bytes_in(folder: &Path) -> u64 {
+    large_blocks(folder).iter().map(|block| block.size).sum()
+}
+
+/// The contents of all blocks that have the size of a piece.
+fn pieces_of(peer: &Peer) -> Vec<Vec<u8>> {
+    large_blocks(&peer.folder)
+        .iter()
+        .filter(|block| block.size == PIECE_BYTES as u64)
+        .filter_map(Location::read)
+        .collect()
+}
+
+/// Ignores errors, because the peer may remove blocks at any time.
+fn large_blocks(folder: &Path) -> Vec<Location> {
+    let paths = ["ipfs/blocks", "kubo/blocks"].into_iter().flat_map(|blocks| files_below(&folder.join(blocks)));
+    let of_file = |path: PathBuf| Some(Location { size: path.metadata().ok()?.len(), path, offset: None });
+    let mut blocks: Vec<Location> = paths.filter_map(of_file).collect();
+    let Ok(packs) = Packs::open(&folder.join("ipfs")) else { return blocks };
+    for id in packs.ids() {
+        let (Some(path), Ok(Some(pack))) = (packs.path(id), packs.for_reading(id)) else { continue };
+        for entry in pack.scan(0..Place::MAX_OFFSET).unwrap_or_default().blocks {
+            let size = u64::from(entry.header.data_bytes);
+            blocks.push(Location { path: path.clone(), offset: Some(entry.end() - size), size });
+        }
+    }
+    blocks.retain(|block| block.size > MAX_SMALL_BYTES as u64);
+    blocks
 }
 
 /// Ignores errors, because the peer may remove files at any time.

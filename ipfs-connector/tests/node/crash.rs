@@ -1,40 +1,49 @@
 //! Tests the embedded node after a crash: dropped without a shutdown, with an index that does not match the files, with
 //! a damaged file, and killed while writing.
 
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 
 use cid::multibase::Base;
+use ipfs_blockstore::key::Key;
+use ipfs_blockstore::packs::{Packs, Place};
 use ipfs_connector::node::{Block, IpfsNode, PinAdd, PinState, RepoStat};
 use ipfs_node::EmbeddedNode;
 use pinfold_common::model::pin::PinMode;
 use pinfold_test_support::wait::eventually;
-use sqlx::ConnectOptions as _;
-
 use tempfile::TempDir;
 
 use crate::dag::*;
 use crate::embedded::{config, open, scrub};
 
-/// The path of a large block's file, as documented in the module `files`.
+/// The path of a large block's file in formats 1 to 3, as documented in the module `files`.
 pub fn file_of(folder: &TempDir, block: &Block) -> PathBuf {
     let name = Base::Base32Lower.encode(block.cid.hash().to_bytes());
     let letter = |from_end: usize| &name[name.len() - from_end..=name.len() - from_end];
     folder.path().join("ipfs/blocks").join(letter(3)).join(letter(2)).join(&name)
 }
 
-/// Changes the data of a block on the disk.
-pub async fn damage(folder: &TempDir, block: &Block) {
-    let file = file_of(folder, block);
-    if file.exists() {
-        return std::fs::write(file, vec![8; block.data.len()]).unwrap();
+/// The pack with the data of a block, and the offset of the data.
+pub fn pack_of(folder: &TempDir, block: &Block) -> (PathBuf, u64) {
+    let packs = Packs::open(&folder.path().join("ipfs")).unwrap();
+    for id in packs.ids().into_iter().rev() {
+        let entries = packs.for_reading(id).unwrap().unwrap().scan(0..Place::MAX_OFFSET).unwrap().blocks;
+        if let Some(entry) = entries.iter().rfind(|entry| entry.header.key == Key::of(&block.cid)) {
+            return (packs.path(id).unwrap(), entry.end() - block.data.len() as u64);
+        }
     }
-    let statement = "UPDATE small SET data = zeroblob(length(data)) WHERE data = ?";
-    let mut database = pinfold_sqlite::options(&folder.path().join("ipfs/store.db"), 64).connect().await.unwrap();
-    assert_eq!(sqlx::query(statement).bind(&block.data[..]).execute(&mut database).await.unwrap().rows_affected(), 1);
+    panic!("no pack has {}", block.cid);
+}
+
+/// Changes the data of a block on the disk.
+pub fn damage(folder: &TempDir, block: &Block) {
+    let (path, offset) = pack_of(folder, block);
+    File::options().write(true).open(path).unwrap().write_all_at(&vec![8; block.data.len()], offset).unwrap();
 }
 
 /// Opens the folder again. Retries while the tasks of the dropped node still hold the lock.
-async fn reopen(folder: &TempDir) -> EmbeddedNode {
+pub async fn reopen(folder: &TempDir) -> EmbeddedNode {
     eventually("the lock of the folder", || async {
         let opened = EmbeddedNode::open(config(folder), Vec::new()).await;
         opened.inspect_err(|error| assert!(error.to_string().contains("lock"), "{error}"))
@@ -70,7 +79,7 @@ async fn a_node_dropped_without_shutdown_keeps_what_it_acknowledged() {
     assert_eq!(node.id().await.unwrap(), id);
 }
 
-/// After a crash, a file may have no row in the index.
+/// After a crash of an earlier release, a file may have no row in the index.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_without_a_row_is_served_and_scrubbing_counts_it() {
     let folder = tempfile::tempdir().unwrap();
@@ -97,7 +106,7 @@ async fn a_damaged_block_is_never_returned_and_can_be_stored_again() {
     for block in &blocks {
         // The damage must be noticed even if the node has just verified the block.
         assert!(has(&node, block).await);
-        damage(&folder, block).await;
+        damage(&folder, block);
         assert_eq!(node.get_block_local(&block.cid).await.unwrap(), None);
     }
 
@@ -170,12 +179,13 @@ async fn a_killed_node_loses_no_acknowledged_block() {
         }
     }
     scrub(&node).await;
-    let files = files_below(&folder.path().join("ipfs/blocks"));
+    node.store().erase_removed().await.unwrap();
+    let packs = Packs::open(&folder.path().join("ipfs")).unwrap();
+    let records = packs
+        .ids()
+        .into_iter()
+        .flat_map(|id| packs.for_reading(id).unwrap().unwrap().scan(0..Place::MAX_OFFSET).unwrap().blocks);
+    let sizes: Vec<u64> = records.map(|entry| entry.header.data_bytes.into()).collect();
     let stat = node.repo_stat().await.unwrap();
-    assert_eq!(stat.size_bytes, files * 70_000 + (stat.blocks.unwrap() - files) * 100);
-}
-
-fn files_below(folder: &Path) -> u64 {
-    let paths = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    paths.map(|path| if path.is_dir() { files_below(&path) } else { 1 }).sum()
+    assert_eq!((stat.blocks, stat.size_bytes), (Some(sizes.len() as u64), sizes.iter().sum()));
 }

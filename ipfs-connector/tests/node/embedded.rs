@@ -26,7 +26,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cases::{CASES, Fixture, PIN_TIMEOUT};
-use crate::crash::{damage, file_of};
+use crate::crash::{damage, pack_of, reopen};
 use crate::dag::*;
 
 /// Another node in the same process, which plays the role of another peer.
@@ -378,7 +378,7 @@ async fn gc_keeps_the_blocks_below_a_lost_node() {
         pin(&node, dag[0].cid, PinMode::Recursive).await.unwrap();
     }
     node.pin_rm(&garbage[0].cid).await.unwrap();
-    damage(&folder, &blocks[1]).await;
+    damage(&folder, &blocks[1]);
     assert!(!has(&node, &blocks[1]).await);
     assert_eq!(gc(&node).await.len(), garbage.len());
     assert_eq!(count_here(&node, &blocks).await, blocks.len() - 1);
@@ -391,8 +391,8 @@ async fn scrubbing_finds_missing_and_damaged_blocks_and_they_are_fetched_again()
     let blocks = tree(2, 2);
     put(&pair.other, &blocks).await;
     pin(&pair.node, blocks[0].cid, PinMode::Recursive).await.unwrap();
-    damage(&pair.folders[0], &blocks[1]).await;
-    damage(&pair.folders[0], &blocks[5]).await;
+    damage(&pair.folders[0], &blocks[1]);
+    damage(&pair.folders[0], &blocks[5]);
     assert_eq!(scrub(&pair.node).await, 2);
     eventually("all blocks", || async { progress(count_here(&pair.node, &blocks).await) == blocks.len() }).await;
     assert_eq!(scrub(&pair.node).await, 0);
@@ -427,12 +427,12 @@ async fn a_block_that_the_disk_cannot_read_comes_from_another_peer_and_is_replac
     for node in [&pair.node, &pair.other] {
         put_under_hold(node, std::slice::from_ref(&block)).await;
     }
-    let file = file_of(&pair.folders[0], &block);
+    let (file, _) = pack_of(&pair.folders[0], &block);
     make_unreadable(&file);
     let source = pair.node.blocks(block.cid, Reach::Cluster, ReaderMemory::default());
     assert_eq!(*read_block(&source, &block.cid).await.unwrap().data(), block.data);
     eventually("the repaired block", || has(&pair.node, &block)).await;
-    assert!(std::fs::symlink_metadata(&file).unwrap().is_file());
+    assert_ne!(pack_of(&pair.folders[0], &block).0, file);
 }
 
 /// A temporary problem of the disk does not destroy the only copy of a block.
@@ -440,13 +440,16 @@ async fn a_block_that_the_disk_cannot_read_comes_from_another_peer_and_is_replac
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_block_that_can_be_read_again_needs_no_other_copy() {
     let folder = tempfile::tempdir().unwrap();
-    let node = open(&folder, Vec::new()).await;
     let blocks = [leaf(100_000), leaf(100_000)];
-    put(&node, &blocks).await;
+    // Each start begins a new pack.
     for block in &blocks {
+        let node = reopen(&folder).await;
+        put(&node, std::slice::from_ref(block)).await;
         pin(&node, block.cid, PinMode::Recursive).await.unwrap();
+        node.close().await;
     }
-    let files = blocks.each_ref().map(|block| file_of(&folder, block));
+    let node = reopen(&folder).await;
+    let files = blocks.each_ref().map(|block| pack_of(&folder, block).0);
     let intact = folder.path().join("intact");
     std::fs::copy(&files[0], &intact).unwrap();
     make_unreadable(&files[0]);
@@ -473,7 +476,7 @@ async fn a_pin_replaces_the_damaged_blocks_that_it_needs_on_a_failing_disk() {
     }
     put(&pair.other, &needed).await;
     for block in others.iter().chain(&needed) {
-        damage(&pair.folders[0], block).await;
+        damage(&pair.folders[0], block);
         assert!(!has(&pair.node, block).await);
     }
     pin(&pair.node, needed[0].cid, PinMode::Recursive).await.unwrap();
@@ -575,7 +578,7 @@ async fn a_pin_does_not_finish_over_damage_that_was_found_meanwhile() {
         // Links are followed when their block is on disk.
         eventually("a request for the links", || async { progress(exchange.requests.load(Ordering::SeqCst)) >= 2 })
             .await;
-        damage(&folders[1], &blocks[0]).await;
+        damage(&folders[1], &blocks[0]);
         assert!(!has(&node, &blocks[0]).await);
         exchange.allowed.add_permits(100);
     };

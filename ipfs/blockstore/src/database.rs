@@ -1,5 +1,4 @@
-//! The database of the store. There is one connection for writing, so a transaction is also the lock under which the
-//! files of blocks appear and disappear.
+//! The database of the store. There is one connection for writing.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -28,7 +27,7 @@ pub const DAMAGED_PREFIX: &str = "damaged-";
 const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 /// On a disk with less free space, the WAL is kept so small that it fits into the reserve. Normally, it grows to 16 MB.
-const NEARLY_FULL_BYTES: u64 = 64 * 1024 * 1024;
+pub const NEARLY_FULL_BYTES: u64 = 64 * 1024 * 1024;
 /// Otherwise, only an unusual transaction makes the WAL shrink again. Overwriting it costs a hard disk fewer seeks than
 /// letting it grow.
 const MAX_WAL_BYTES: u64 = 64 * 1024 * 1024;

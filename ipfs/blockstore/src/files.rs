@@ -1,16 +1,11 @@
-//! The files of large blocks. They are spread over 32 × 32 folders, so that a million blocks make only about a thousand
-//! files per folder.
-//!
-//! A block's file is either complete or does not exist, because it is written and synced under a temporary name, and
-//! then renamed. Files are published and removed only within a transaction of the database.
+//! The files in which formats 1 to 3 kept blocks, spread over 32 × 32 folders. They are read and removed, but no new ones
+//! are written.
 //!
 //! All functions do blocking I/O and must run on blocking threads.
 
-use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use ipfs_unixfs::Verified;
@@ -20,14 +15,13 @@ use rustix::io::Errno;
 
 use crate::key::{Checksum, Key};
 
-/// Maximum size of a block that is stored in the database. For a larger block, syncing a file costs less than writing
-/// its data twice.
+/// Maximum size of a small block. Formats 2 and 3 kept these in the database. Larger ones have a checksum in the index.
 pub const MAX_SMALL_BYTES: usize = 64 * 1024;
 pub const BLOCKS: &str = "blocks";
 const INCOMING: &str = "incoming";
 /// Number of folders that can contain blocks.
 const FOLDERS: usize = LETTERS.len() * LETTERS.len();
-/// Number of files or folders that are flushed or removed in parallel.
+/// Number of files or folders that are read or removed in parallel.
 const PARALLEL_WORK: usize = 8;
 /// The letters of base32, which are the folder names on both levels.
 const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
@@ -36,8 +30,6 @@ const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 pub struct BlockFiles {
     blocks: PathBuf,
     incoming: PathBuf,
-    /// Name of the next file in `incoming`.
-    next: AtomicU64,
 }
 
 /// What a read has found.
@@ -52,30 +44,23 @@ impl Found {
     pub fn check(cid: &Cid, data: Bytes) -> Found {
         Verified::check(*cid, data).map_or_else(|error| Found::Damaged(error.to_string()), Found::Intact)
     }
-}
 
-/// A synced file under its temporary name. It is deleted on drop, unless it has been published.
-#[derive(Debug)]
-pub struct StagedFile(PathBuf);
-
-impl Drop for StagedFile {
-    fn drop(&mut self) {
-        if !self.0.as_os_str().is_empty() {
-            // If this fails, the next start deletes the file.
-            let _ = fs::remove_file(&self.0);
+    /// Judges the result of a read. The hash function of the CID decides, unless the data matches `checksum`.
+    pub fn of(cid: &Cid, read: io::Result<Option<Vec<u8>>>, checksum: Option<Checksum>) -> io::Result<Found> {
+        let data = match read {
+            Ok(Some(data)) => data,
+            Ok(None) => return Ok(Found::Absent),
+            Err(error) if is_unreadable(&error) => return Ok(Found::Damaged(error.to_string())),
+            Err(error) => return Err(error),
+        };
+        if checksum.is_some_and(|checksum| checksum == Key::of(cid).checksum(&data)) {
+            return Ok(Found::Intact(Verified::unchanged(*cid, data.into())));
         }
+        Ok(Found::check(cid, data.into()))
     }
 }
 
-/// A large block that is about to be published.
-pub struct LargeBlock {
-    pub key: Key,
-    pub data: Bytes,
-    /// `None` if the block's file was found intact.
-    pub staged: Option<StagedFile>,
-}
-
-/// Staged blocks have numbers. Scratch files have a name only on file systems without unnamed files.
+/// The unfinished blocks of earlier formats have numbers. Scratch files have a name only on file systems without unnamed files.
 fn is_temporary_name(name: &str) -> bool {
     name.parse::<u64>().is_ok() || name.starts_with(".tmp")
 }
@@ -99,7 +84,7 @@ impl BlockFiles {
     }
 
     pub fn as_they_are(folder: &Path) -> BlockFiles {
-        BlockFiles { blocks: folder.join(BLOCKS), incoming: folder.join(INCOMING), next: AtomicU64::new(0) }
+        BlockFiles { blocks: folder.join(BLOCKS), incoming: folder.join(INCOMING) }
     }
 
     /// The folders are named after the third-last and second-last letters of the key, because these letters are evenly
@@ -119,77 +104,14 @@ impl BlockFiles {
         &self.incoming
     }
 
-    /// Reads and verifies a block. The hash function of its CID decides, unless the data matches `checksum`.
-    pub fn read(&self, cid: &Cid, checksum: Option<Checksum>) -> io::Result<Found> {
-        let key = Key::of(cid);
-        let data = match present(fs::read(self.path(&key))) {
-            Ok(Some(data)) => data,
-            Ok(None) => return Ok(Found::Absent),
-            Err(error) if is_unreadable(&error) => return Ok(Found::Damaged(error.to_string())),
-            Err(error) => return Err(error),
-        };
-
-        if checksum.is_some_and(|checksum| checksum == key.checksum(&data)) {
-            return Ok(Found::Intact(Verified::unchanged(*cid, data.into())));
-        }
-        Ok(Found::check(cid, data.into()))
+    /// Returns the data unchecked, or `None` if there is no file.
+    pub fn read(&self, key: &Key) -> io::Result<Option<Vec<u8>>> {
+        present(fs::read(self.path(key)))
     }
 
     /// The size of a block's file, if it exists.
     pub fn size(&self, key: &Key) -> io::Result<Option<u64>> {
         present(fs::metadata(self.path(key)).map(|metadata| metadata.len()))
-    }
-
-    /// Writes those blocks under temporary names whose files are absent or differ. All files are written before the
-    /// first one is synced, so that the file system can sync most of them at once.
-    pub fn stage(&self, blocks: &[(&Key, &Bytes)]) -> io::Result<Vec<Option<StagedFile>>> {
-        let written = in_parallel(blocks, |(key, data)| self.write_unless_intact(key, data))?;
-        let files: Vec<&File> = written.iter().flatten().map(|(file, _)| file).collect();
-        in_parallel(&files, |file| file.sync_data())?;
-        Ok(written.into_iter().map(|written| written.map(|(_, staged)| staged)).collect())
-    }
-
-    fn write_unless_intact(&self, key: &Key, data: &[u8]) -> io::Result<Option<(File, StagedFile)>> {
-        match present(fs::read(self.path(key))) {
-            Ok(Some(found)) if found == data => Ok(None),
-            Err(error) if !is_unreadable(&error) => Err(error),
-            Ok(_) | Err(_) => self.write(data).map(Some),
-        }
-    }
-
-    fn write(&self, data: &[u8]) -> io::Result<(File, StagedFile)> {
-        let path = self.incoming.join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
-        let mut file = File::create_new(&path)?;
-        let staged = StagedFile(path);
-        file.write_all(data)?;
-        Ok((file, staged))
-    }
-
-    /// Gives staged files their names, and makes these durable.
-    pub fn publish(&self, blocks: Vec<LargeBlock>) -> io::Result<()> {
-        let mut folders = BTreeSet::new();
-        for LargeBlock { key, data, mut staged } in blocks {
-            let path = self.path(&key);
-            let folder = path.parent().unwrap_or(&self.blocks).to_owned();
-            // A collection may have removed the file since it was found.
-            if staged.is_none() && !path.exists() {
-                staged = self.stage(&[(&key, &data)])?.pop().flatten();
-            }
-            if let Some(mut staged) = staged {
-                if present(fs::rename(&staged.0, &path))?.is_none() {
-                    fs::create_dir_all(&folder)?;
-                    fs::rename(&staged.0, &path)?;
-                    // The two folders above it may have new entries too.
-                    folders.extend(folder.ancestors().skip(1).take(2).map(Path::to_owned));
-                }
-                staged.0.clear();
-            }
-            folders.insert(folder);
-        }
-
-        let folders: Vec<PathBuf> = folders.into_iter().collect();
-        in_parallel(&folders, |folder| sync_folder(folder))?;
-        Ok(())
     }
 
     /// Deletes the files of blocks, and returns an error message for each failure. Missing files are ignored.
@@ -250,7 +172,7 @@ pub fn present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Runs `work` for all items on a few short-lived threads. Parallel flushes and removals are faster, because they can
+/// Runs `work` for all items on a few short-lived threads. Parallel removals are faster, because they can
 /// share a commit of the file system's journal. A thread pool would be slower on a busy machine.
 pub fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> io::Result<R> + Sync) -> io::Result<Vec<R>> {
     let share = items.len().div_ceil(PARALLEL_WORK).max(1);

@@ -1,10 +1,11 @@
 //! The blocks and pins of the embedded IPFS node on disk. The README of this crate explains the design.
 //!
-//! Small blocks, the links between all blocks, and the pins are in one SQLite database. Large blocks are files. A block
+//! Blocks are records in pack files. Their places, the links between them, and the pins are in a SQLite database. A block
 //! is kept while a pin or a hold leads to it. Every block is verified when it is read. This crate does not use
 //! the network: it reports missing and damaged blocks, and `ipfs-node` replaces them.
 //!
-//! `salvage/` reads a damaged database.
+//! Earlier formats kept large blocks in files (`files.rs`), and small ones in the database. `salvage/` reads those from a
+//! damaged database.
 
 mod activity;
 mod cache;
@@ -17,6 +18,7 @@ pub mod key;
 mod lookup;
 pub mod packs;
 mod pin_state;
+mod places;
 mod readable_pages;
 pub mod recent;
 mod running_clock;

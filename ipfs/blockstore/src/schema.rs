@@ -39,20 +39,25 @@ async fn definitions(connection: &mut SqliteConnection) -> sqlx::Result<HashSet<
     Ok(texts.iter().map(words).collect())
 }
 
+/// `$more` has the columns that format 3 lacks.
 macro_rules! blocks_table {
-    () => {
-        "CREATE TABLE blocks (
+    ($more:literal) => {
+        concat!(
+            "CREATE TABLE blocks (
   id INTEGER PRIMARY KEY,
   hash BLOB NOT NULL,
   size INTEGER,                              -- NULL: only links to the block are known
-  small INTEGER,                             -- NULL: the data is in a file
+  small INTEGER,                             -- NULL: the data is in a pack, or without a place in a file
   damaged INTEGER NOT NULL DEFAULT 0,
   checked_at INTEGER NOT NULL DEFAULT 0,     -- when it was last hashed
   holds INTEGER NOT NULL DEFAULT 0,          -- how many of its nodes are needed
   released_at INTEGER NOT NULL DEFAULT 0,    -- since when it is garbage; 0: nobody wants it back; -1: purged
   removed INTEGER NOT NULL DEFAULT 0,        -- whether it became garbage because a pin was removed
   short_key BLOB,                            -- NULL: the row is from format 2
-  checksum BLOB)"
+  checksum BLOB",
+            $more,
+            ")"
+        )
     };
 }
 
@@ -98,11 +103,24 @@ PRAGMA user_version = 4;
     };
 }
 
+/// See [`crate::places`].
+macro_rules! packs_tables {
+    () => {
+        "
+CREATE TABLE packs (id INTEGER PRIMARY KEY, indexed INTEGER NOT NULL, state INTEGER NOT NULL);
+CREATE TABLE records (place INTEGER PRIMARY KEY, length INTEGER NOT NULL, block INTEGER NOT NULL);
+CREATE TABLE doomed (place INTEGER PRIMARY KEY, length INTEGER NOT NULL);
+"
+    };
+}
+
 /// Makes holds of the kept uploads and the unfinished uploads of format 3. They keep their IDs, and so their links. A
 /// kept upload counts as begun when its tops were last hashed, which is not before it has. An
 /// unfinished upload without a reservation belongs to nobody, and ends. The mark tells the connector that no hold is
 /// missing, which is not so during a rebuild.
 const FROM_3: &str = concat!(
+    "ALTER TABLE blocks ADD COLUMN place INTEGER;",
+    packs_tables!(),
     holds_table!(),
     "CREATE TABLE IF NOT EXISTS unpinned (id, user, is_charged, bytes);
     INSERT INTO holds SELECT id, 3, ifnull((SELECT value FROM meta WHERE key = 'clock'), unixepoch()) - unixepoch()
@@ -123,7 +141,7 @@ const FROM_3: &str = concat!(
 const FROM_2: &str = concat!(
     "PRAGMA writable_schema = ON;
     UPDATE sqlite_schema SET sql = '",
-    blocks_table!(),
+    blocks_table!(""),
     "' WHERE name = 'blocks';
     UPDATE sqlite_schema SET name = 'old_hashes', sql = '",
     old_hashes_index!(),
@@ -134,18 +152,20 @@ const FROM_2: &str = concat!(
 
 /// In these tables, "lease" means a hold. `released_at` and `touched_at` are times of the running clock.
 const TABLES: &str = concat!(
-    blocks_table!(),
+    blocks_table!(", place INTEGER"),
     ";",
     old_hashes_index!(),
     ";",
     short_keys_table!(),
     holds_table!(),
+    packs_tables!(),
     "
 CREATE TABLE meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
 
 CREATE TABLE totals (blocks, bytes, file_bytes, garbage_bytes, damaged);
 INSERT INTO totals VALUES (0, 0, 0, 0, 0);
 
+-- The small blocks of formats 2 and 3.
 -- function: the code of the hash function, so that a row can be used even if all other tables are damaged
 -- IDs are not used again, because a block may still name a row that the disk has lost.
 CREATE TABLE small (id INTEGER PRIMARY KEY AUTOINCREMENT, function INTEGER NOT NULL, data BLOB NOT NULL);
@@ -248,7 +268,15 @@ mod tests {
 
     #[tokio::test]
     async fn format_2_keeps_its_rows_and_its_index() {
-        let new_parts = concat!(blocks_table!(), ";", old_hashes_index!(), ";", short_keys_table!(), holds_table!());
+        let new_parts = concat!(
+            blocks_table!(", place INTEGER"),
+            ";",
+            old_hashes_index!(),
+            ";",
+            short_keys_table!(),
+            holds_table!(),
+            packs_tables!()
+        );
         let old_parts =
             "CREATE TABLE blocks (id INTEGER PRIMARY KEY, hash BLOB NOT NULL UNIQUE, size INTEGER, small INTEGER,
             damaged INTEGER NOT NULL DEFAULT 0, checked_at INTEGER NOT NULL DEFAULT 0, holds INTEGER NOT NULL DEFAULT 0,
@@ -285,7 +313,8 @@ mod tests {
             INSERT INTO meta VALUES ('upload_pin 0a', 51), ('upload_used 0a', 77), ('upload_reservation 0a', -2),
               ('upload_pin 0b', 52), ('upload_used 0b', 78);";
         let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
-        let format_3 = TABLES.replace(holds_table!(), old_parts) + rows;
+        let tables = TABLES.replace(", place INTEGER)", ")").replace(packs_tables!(), "");
+        let format_3 = tables.replace(holds_table!(), old_parts) + rows;
         sqlx::raw_sql(sqlx::AssertSqlSafe(format_3)).execute(&mut connection).await.unwrap();
 
         SCHEMA.prepare(&mut connection).await.unwrap();

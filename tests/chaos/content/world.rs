@@ -171,7 +171,7 @@ impl World {
     /// Restarts the connector of a peer with an empty folder in the place of its blocks. Returns false if it has none.
     pub async fn unmount(&mut self, peer: usize) -> bool {
         let disk = self.disk(peer);
-        if !fs::read_dir(disk.join("blocks")).is_ok_and(|mut entries| entries.next().is_some()) {
+        if !fs::read_dir(disk.join("packs")).is_ok_and(|mut entries| entries.next().is_some()) {
             return false;
         }
         let connector = self.cluster.peer(peer).service(ServiceKind::Connector).unwrap();

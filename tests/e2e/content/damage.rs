@@ -137,7 +137,7 @@ async fn vanished_files_are_noticed_and_replaced_without_a_reader() {
     let once = upload(&cluster, 0, &only_on(&cluster, 0), &[3, 4]).await;
     settled(&cluster, 0, &twice, 2).await;
     settled(&cluster, 0, &once, 1).await;
-    assert!([1, 3].into_iter().all(|piece| stored::damage(cluster.peer(0), piece, Damage::Delete)));
+    stored::delete_packs(cluster.peer(0));
     eventually("the repair", || async { stored::has_all(cluster.peer(0), &[1, 2]).then_some(()) }).await;
     let summary = summary_when(&cluster, "a lost pin", |summary| summary.lost == 1 && summary.damaged == 0).await;
     assert_eq!(summary.lost_cids, [once.parse::<pinfold_common::Cid>().unwrap().to_bytes()]);
@@ -148,7 +148,7 @@ async fn vanished_files_are_noticed_and_replaced_without_a_reader() {
 async fn content_is_lost_if_its_folder_is_gone() {
     let cluster = TestCluster::start_with(1, EMBEDDED, without_retries()).await;
     let (peer, connector) = (cluster.peer(0), cluster.peer(0).service(ServiceKind::Connector).unwrap());
-    for folder in ["ipfs/blocks", "ipfs"] {
+    for folder in ["ipfs/packs", "ipfs"] {
         let cid = upload(&cluster, 0, "", &[1, 2]).await;
         settled(&cluster, 0, &cid, 1).await;
         summary_when(&cluster, "a complete copy", |summary| summary.under_replicated == 0).await;
@@ -235,8 +235,8 @@ async fn a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced() {
     let cid = upload(&cluster, 0, &format!("user-allocations={}", ids.join(",")), &pieces).await;
     settled(&cluster, 0, &cid, 2).await;
 
-    // The node can free a few inodes, such as that of its journal, so it must lack more blocks than that.
-    assert!(pieces.iter().all(|piece| stored::damage(cluster.peer(0), *piece, Damage::Delete)));
+    // The repair needs a new pack.
+    stored::delete_packs(cluster.peer(0));
     while tempfile::NamedTempFile::new_in(disk.folder()).is_ok_and(|file| file.keep().is_ok()) {}
     reports(&cluster.peer(0).folder, "alert", "inodes").await;
     eventually("a warning in health", || async {

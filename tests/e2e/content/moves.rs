@@ -88,7 +88,7 @@ async fn a_move_does_not_release_the_only_copy_whose_root_is_damaged() {
     // This ends the lease of the upload.
     cluster.ctl_prints(0, &["ipfs", "gc"]).await;
     let link_name = b"\x12\x04file";
-    with_stopped_connector(&cluster, 0, || assert!(stored::damage_database(cluster.peer(0), link_name) > 0)).await;
+    with_stopped_connector(&cluster, 0, || assert!(stored::damage_store(cluster.peer(0), link_name) > 0)).await;
     cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
 
     let other = cluster.peer(1).peer_id.to_string();

@@ -50,7 +50,7 @@ async fn a_scrub_finds_a_block_that_a_wrong_bit_in_the_index_hides_and_brings_it
     let short_key = HashFunction::of_name("blake3").unwrap().digest(&hash);
     // The header of a row of the table `short_keys`: its size, the number 0, a blob of 6 bytes, and the ID in one byte.
     let entry = [&[4, 8, 24, 1], &short_key.digest()[..6]].concat();
-    with_stopped_connector(&cluster, 0, || assert!(stored::damage_database(cluster.peer(0), &entry) > 0)).await;
+    with_stopped_connector(&cluster, 0, || assert!(stored::damage_store(cluster.peer(0), &entry) > 0)).await;
     cluster.peer(0).wait_ready(TIMEOUT, |_| {}).await.unwrap();
 
     let (code, _, errors) = cluster.run_ctl(0, &["ipfs", "scrub", "--wait"]).await;
@@ -74,7 +74,6 @@ async fn a_node_that_has_lost_its_index_gets_back_what_it_cannot_save() {
     connector.resume().await;
     peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
     assert!(std::fs::read_to_string(connector.log_file().unwrap()).unwrap().contains("lost or damaged"));
-    // The root was in the database, and the pieces are files.
     let root = cid.parse().unwrap();
     eventually("the root", || async { pinfold_tests::content::get_block(&mut cluster.blocks(0), &root).await.ok() })
         .await;

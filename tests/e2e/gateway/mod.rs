@@ -7,7 +7,7 @@ use pinfold_common::formats::json::AddedJson;
 use pinfold_test_http::{Reply, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
-use pinfold_tests::content;
+use pinfold_tests::{content, stored};
 
 use crate::pinning::{holders, settled};
 
@@ -54,18 +54,8 @@ async fn a_block_that_is_damaged_on_disk_is_served_and_replaced() {
     let pin = cluster.rest(0).allocations().await.remove(&cid).unwrap();
     assert_eq!(holders(&cluster, &pin.allocations.unwrap()).len(), 2);
 
-    let blocks = cluster.peer(0).folder.join("ipfs/blocks");
-    let file = find(&blocks, data.len() as u64).expect("the file of the block");
-    std::fs::write(&file, content::bytes(23, 200_000)).unwrap();
+    stored::find(cluster.peer(0), &data).unwrap().write(&content::bytes(23, 200_000)).unwrap();
     let answer = get(&cluster, 0, &format!("/ipfs/{cid}")).await;
     assert!(answer.status == 200 && answer.body == data, "{}", answer.status);
-    eventually("an intact copy on disk", || async { (std::fs::read(&file).ok()? == data).then_some(()) }).await;
-}
-
-/// Finds a file of this size.
-fn find(folder: &std::path::Path, size: u64) -> Option<std::path::PathBuf> {
-    std::fs::read_dir(folder).ok()?.flatten().find_map(|entry| {
-        let metadata = entry.metadata().ok()?;
-        if metadata.is_dir() { find(&entry.path(), size) } else { (metadata.len() == size).then(|| entry.path()) }
-    })
+    eventually("an intact copy on disk", || async { stored::find(cluster.peer(0), &data).is_some() }).await;
 }

@@ -134,7 +134,8 @@ impl Packs {
         let marker = RandomState::new().hash_one(0);
         let id = {
             let mut known = self.known.lock();
-            known.last_id += 1;
+            known.last_id =
+                known.last_id.checked_add(1).filter(|id| *id < 1 << 31).ok_or(io::ErrorKind::InvalidData)?;
             known.last_id
         };
         if !self.folder.exists() {

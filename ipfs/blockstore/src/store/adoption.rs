@@ -1,7 +1,7 @@
 //! Brings blocks into the index that are on the disk but not known to it: the files of format 1, everything after the
 //! loss of the index, and files whose transaction a crash has interrupted.
 //!
-//! Every step can be repeated, and deletes a file only after its block is in the database. Large files stay as they are.
+//! Every step can be repeated, and deletes a file only after its block is in a pack. Large files stay as they are.
 
 use std::collections::HashSet;
 use std::io;
@@ -13,7 +13,7 @@ use serde_json::json;
 use sqlx::SqliteConnection;
 
 use super::put::Origin;
-use super::{PinRow, Shared, Store, to_the_end};
+use super::{PinRow, Shared, Store, homes};
 use crate::database::{set, setting};
 use crate::files::{BlockFiles, MAX_SMALL_BYTES};
 use crate::graph::{self, Node, for_list, list};
@@ -81,7 +81,13 @@ impl Store {
         if self.adoption().is_none() {
             return Ok(());
         }
+        // A damaged database finds the blocks in packs until these are indexed, but may take the space for that.
+        match self.index_packs(Some(run)).await {
+            Err(StoreError::DiskFull(_)) => {}
+            indexed => indexed?,
+        }
         self.move_old_blocks(run).await?;
+        self.index_packs(Some(run)).await?;
         match self.adopt_files(run).await {
             // A file without a row is never deleted, and each scrub tries it again.
             Err(StoreError::Other(error)) => tracing::error!(error, "some files of blocks stay outside of the index"),
@@ -101,6 +107,7 @@ impl Store {
         };
         self.shared.run("finish the conversion", work).await?;
         *self.shared.adoption.lock() = None;
+        self.shared.untidy.notify_one();
         Ok(())
     }
 
@@ -137,23 +144,14 @@ impl Store {
 
     /// Removes the folder with this number if it is empty.
     async fn prune_folder(&self, folder: usize) -> Result<()> {
-        let shared = self.shared.clone();
         let prune = move |files: &BlockFiles| {
             files.prune(folder);
             Ok(())
         };
-        to_the_end(async move {
-            let work = async {
-                // The transaction keeps others from publishing a file in the folder meanwhile.
-                let _writing = shared.begin().await?;
-                shared.blocking(prune).await
-            };
-            shared.run("remove a folder", work).await
-        })
-        .await
+        self.shared.run("remove a folder", self.shared.blocking(prune)).await
     }
 
-    /// Moves the small ones of these files into the database, and records the others. Returns the number of files that
+    /// Moves the small ones of these files into packs, deletes those whose blocks are there, and records the others. Returns the number of files that
     /// were unknown.
     async fn adopt_some(&self, keys: &[Key], released_at: i64) -> Result<u64> {
         let unknown = self.shared.run("look up files", self.unknown_files(keys)).await?;
@@ -162,15 +160,18 @@ impl Store {
         }
         let count = unknown.len() as u64;
 
-        let small: Vec<Cid> = unknown
-            .iter()
-            .filter(|(_, size)| size.is_some_and(|size| size <= MAX_SMALL_BYTES as u64))
-            .filter_map(|(key, _)| key.to_cid())
-            .collect();
-        let mut intact = self.read_all(&small).await?;
-        // A truncated file may have been replaced in the meantime.
-        intact.retain(|block| block.data().len() <= MAX_SMALL_BYTES);
+        let work = async {
+            let mut connection = self.shared.database.readers.acquire().await?;
+            homes::places_of(&mut connection, unknown.iter().map(|(key, _)| key)).await
+        };
+        let places = self.shared.run("look up files", work).await?;
+        let is_small = |size: &Option<u64>| size.is_some_and(|size| size <= MAX_SMALL_BYTES as u64);
+        let leaving = unknown.iter().zip(places).filter(|((_, size), place)| place.is_some() || is_small(size));
+        let leaving: Vec<Cid> = leaving.filter_map(|((key, _), _)| key.to_cid()).collect();
+        // Blocks are read where the index has them, so a large one among these is intact in its pack.
+        let mut intact = self.read_all(&leaving).await?;
         let moved: Vec<Key> = intact.iter().map(|block| Key::of(block.cid())).collect();
+        intact.retain(|block| block.data().len() <= MAX_SMALL_BYTES);
         if !intact.is_empty() {
             self.enqueue_from(intact, Origin::Adopted(released_at)).await?.on_disk().await?;
         }
@@ -191,7 +192,7 @@ impl Store {
             "SELECT unhex(substr(j.value, 13)) FROM json_each(?) j LEFT JOIN blocks b ON b.id = ",
             block_id!("j.value"),
             "
-            WHERE b.size IS NULL OR b.small IS NOT NULL OR b.size <= ?"
+            WHERE b.size IS NULL OR b.small IS NOT NULL OR b.place IS NOT NULL OR b.size <= ?"
         );
         let hashes = key_list(keys.iter());
         let query = sqlx::query_scalar(query).bind(hashes).bind(MAX_SMALL_BYTES as i64);
@@ -202,6 +203,7 @@ impl Store {
 
     /// Gives rows to those of the files that still exist.
     async fn record_files(&self, keys: Vec<Key>, released_at: i64) -> sqlx::Result<()> {
+        let _placing = self.shared.placing().await;
         let mut writing = self.shared.begin().await?;
         let mut found = self.shared.blocking(move |files| with_sizes(files, keys)).await?;
         found.retain(|(_, size)| size.is_some());

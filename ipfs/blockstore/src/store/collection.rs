@@ -10,7 +10,8 @@ use super::{Shared, Store, consistency, to_the_end};
 use crate::database::{contradiction, set, setting};
 use crate::graph::{self, Node, PURGED_AT, RESCUED_AT, for_list, list};
 use crate::key::Key;
-use crate::{Result, StoreError};
+use crate::packs::Place;
+use crate::{Result, StoreError, places};
 
 /// After the loss of the index, nothing that is found may be removed for this many seconds. The pins are lost too, and
 /// their owner has to bring them back first.
@@ -67,7 +68,7 @@ pub enum Rescued {
 #[derive(Debug, Default)]
 pub struct Collected {
     pub removed: Vec<Key>,
-    /// A message for each file that could not be deleted.
+    /// A message for each file that could not be deleted or erased.
     pub failures: Vec<String>,
 }
 
@@ -117,7 +118,12 @@ impl Store {
             let step =
                 async move { shared.run("remove blocks", step(&shared, cutoff, rescued, limit, max_bytes)).await };
             match to_the_end(step).await? {
-                Step::Done(collected) => return Ok(collected),
+                Step::Done(mut collected) => {
+                    if !collected.removed.is_empty() {
+                        collected.failures.extend(self.erase_removed().await.err().map(|error| error.to_string()));
+                    }
+                    return Ok(collected);
+                }
                 Step::Unsettled => self.hash_needed().await?,
                 Step::Blocked(cid) => {
                     let cid = cid.map(|cid| cid.to_string()).unwrap_or_default();
@@ -161,6 +167,7 @@ async fn step(
     limit: u32,
     max_bytes: u64,
 ) -> sqlx::Result<Step> {
+    let _placing = shared.placing().await;
     let mut writing = shared.begin().await?;
     let unread = "SELECT EXISTS (SELECT 1 FROM nodes INDEXED BY to_read WHERE state = 1 AND needed AND parsed = 0)";
     let is_settled = graph::settle(&mut writing).await?;
@@ -177,18 +184,19 @@ async fn step(
 
     // SQLite has no checksums, so the counts alone must not decide.
     let garbage = garbage!(
-        "id, hash, size, small IS NULL, EXISTS (SELECT 1 FROM links LEFT JOIN nodes p ON p.id = parent
+        "id, hash, size, place, small IS NULL AND place IS NULL, EXISTS (SELECT 1 FROM links LEFT JOIN nodes p ON p.id = parent
             WHERE child BETWEEN b.id * 8 AND b.id * 8 + 7 AND (parent < 0 OR p.needed))"
     );
     let has_expired = shared.have_rescued_expired(&mut writing, rescued).await?;
     let query = sqlx::query_as(garbage).bind(cutoff.time(shared.clock.time())).bind(has_expired).bind(limit);
-    let rows: Vec<(i64, i64, Vec<u8>, u64, bool, bool)> = query.fetch_all(&mut *writing).await?;
+    let rows: Vec<(i64, i64, Vec<u8>, u64, Option<i64>, bool, bool)> = query.fetch_all(&mut *writing).await?;
 
     let mut ids = Vec::new();
     let mut removed = Vec::new();
     let mut files = Vec::new();
+    let mut records = Vec::new();
     let mut bytes = 0;
-    for (_, id, hash, size, is_file, is_linked) in rows {
+    for (_, id, hash, size, place, is_file, is_linked) in rows {
         if is_linked {
             return Err(contradiction("a needed block counts as garbage"));
         }
@@ -196,6 +204,7 @@ async fn step(
         if is_file {
             files.push(key.clone());
         }
+        records.extend(place.map(Place::of_number));
         ids.push(id);
         removed.push(key);
         bytes += size;
@@ -209,6 +218,7 @@ async fn step(
     // The files go first, because that frees space for the transaction. After a crash, their rows are garbage without
     // data, which does no harm.
     let failures = shared.blocking(move |store| store.remove(&files)).await?;
+    places::doom(&mut writing, &records).await?;
     clear_rows(&mut writing, &ids).await?;
     shared.commit(writing).await?;
     Ok(Step::Done(Collected { removed, failures }))
@@ -222,7 +232,7 @@ async fn clear_rows(connection: &mut SqliteConnection, ids: &[i64]) -> sqlx::Res
         "UPDATE nodes SET parsed = (id % 8 = 0), lease = NULL WHERE id IN
             (SELECT n.id FROM json_each(?) j CROSS JOIN nodes n ON n.id BETWEEN j.value * 8 AND j.value * 8 + 7)",
         "UPDATE blocks SET size = NULL, small = NULL, damaged = 0, checked_at = 0, released_at = 0, removed = 0,
-            checksum = NULL
+            checksum = NULL, place = NULL
             WHERE id IN (SELECT value FROM json_each(?))",
     ] {
         for_list(connection, statement, &list(ids)).await?;

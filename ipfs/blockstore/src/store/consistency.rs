@@ -13,16 +13,38 @@ use crate::graph::NODES_PER_BLOCK;
 use crate::key::{Key, hash_function};
 use crate::lookup::{block_id, key_list};
 
+/// A condition on the block `b` and the record `r` at its place. A header has 38 bytes and the hash.
+macro_rules! disagrees_with_record {
+    () => {
+        "b.place IS NOT NULL AND (r.block IS NOT b.id OR r.length IS NOT 38 + length(b.hash) + b.size)"
+    };
+}
+
 /// The function and the data in the row that a block names, and the hash of the block.
 type Place = (Option<i64>, Option<Vec<u8>>, Vec<u8>);
 
 /// Fails if the data of one of these blocks is wrong because its row leads to the wrong place.
 pub(super) async fn check_places(connection: &mut SqliteConnection, keys: &[Key]) -> sqlx::Result<()> {
     let query = concat!(
+        "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
+        block_id!("j.value"),
+        " LEFT JOIN records r ON r.place = b.place WHERE ",
+        disagrees_with_record!(),
+        ")"
+    );
+    if sqlx::query_scalar(query).bind(key_list(keys.iter())).fetch_one(&mut *connection).await? {
+        return Err(contradiction("a block and its record disagree"));
+    }
+    check_rows(connection, keys).await
+}
+
+/// The same for the small blocks of formats 2 and 3.
+async fn check_rows(connection: &mut SqliteConnection, keys: &[Key]) -> sqlx::Result<()> {
+    let query = concat!(
         "SELECT s.function, s.data, b.hash FROM json_each(?1) j CROSS JOIN blocks b ON b.id = ",
         block_id!("j.value"),
         "
-        LEFT JOIN small s ON s.id = b.small WHERE b.small IS NOT NULL OR (b.size <= ?2 AND b.checked_at > 0)"
+        LEFT JOIN small s ON s.id = b.small WHERE b.small IS NOT NULL OR (b.place IS NULL AND b.size <= ?2 AND b.checked_at > 0)"
     );
     let query = sqlx::query_as(query).bind(key_list(keys.iter())).bind(MAX_SMALL_BYTES as i64);
     let rows: Vec<Place> = query.fetch_all(&mut *connection).await?;
@@ -59,7 +81,8 @@ pub(super) async fn check_places(connection: &mut SqliteConnection, keys: &[Key]
 /// Fails if the counts of the blocks with IDs above `after` and up to `last` contradict their links. A node without a
 /// block also shows that damage has hidden rows from the caller.
 pub(super) async fn check_counts(connection: &mut SqliteConnection, after: i64, last: i64) -> sqlx::Result<()> {
-    let query = "SELECT EXISTS (SELECT 1 FROM nodes n LEFT JOIN blocks b ON b.id = n.id / 8
+    let query = concat!(
+        "SELECT EXISTS (SELECT 1 FROM nodes n LEFT JOIN blocks b ON b.id = n.id / 8
             WHERE n.id BETWEEN ?1 * 8 + 8 AND ?2 * 8 + 7 AND (b.id IS NULL
                 OR ifnull(n.parsed + 0, -1) NOT IN (0, 1, 2)
                 OR (n.state > 0) IS NOT (b.size IS NOT NULL AND NOT b.damaged)
@@ -68,10 +91,14 @@ pub(super) async fn check_counts(connection: &mut SqliteConnection, after: i64, 
                 OR n.lacks IS NOT (SELECT count(*) FROM links l LEFT JOIN nodes c ON c.id = l.child
                     WHERE l.parent = n.id AND c.whole IS NOT 1)))
         OR EXISTS (SELECT 1 FROM blocks b WHERE b.id > ?1 AND b.id <= ?2
-            AND holds IS NOT (SELECT count(*) FROM nodes WHERE id BETWEEN b.id * 8 AND b.id * 8 + 7 AND needed))";
+            AND holds IS NOT (SELECT count(*) FROM nodes WHERE id BETWEEN b.id * 8 AND b.id * 8 + 7 AND needed))
+        OR EXISTS (SELECT 1 FROM blocks b LEFT JOIN records r ON r.place = b.place WHERE b.id > ?1 AND b.id <= ?2 AND ",
+        disagrees_with_record!(),
+        ")"
+    );
     let last = last.min(i64::MAX / NODES_PER_BLOCK);
     if sqlx::query_scalar(query).bind(after).bind(last).fetch_one(connection).await? {
-        return Err(contradiction("the counts of a block contradict its links"));
+        return Err(contradiction("the counts of a block contradict its links, or its place its record"));
     }
     Ok(())
 }

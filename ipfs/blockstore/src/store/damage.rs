@@ -9,9 +9,9 @@ use pinfold_base::Cid;
 use pinfold_base::ids::cid_from_bytes;
 use tokio::sync::Notify;
 
-use super::{Store, consistency};
+use super::homes::{Home, HomeReader, Suspect};
+use super::{Shared, Store, consistency};
 use crate::Result;
-use crate::files::BlockFiles;
 use crate::graph::Node;
 use crate::key::Key;
 use crate::lookup::{block_id, key_list};
@@ -148,12 +148,12 @@ impl Store {
         Ok(cids.iter().filter_map(|cid| cid_from_bytes(cid).ok()).collect())
     }
 
-    /// Looks for vanished files among some of the blocks that follow the position `after`. Returns the position to
+    /// Looks for vanished files and packs among some of the blocks that follow the position `after`. Returns the position to
     /// continue from and the number of files, or `None` at the end.
     pub async fn find_missing_after(&self, after: i64) -> Result<Option<(i64, u64)>> {
         let searched = self.shared.run("look for missing files", self.search_files(after)).await;
         let Some(searched) = searched.inspect_err(|_| self.report_unrecorded_damage())? else { return Ok(None) };
-        self.mark_damaged(searched.missing).await?;
+        self.mark_damaged(self.without_moved(searched.missing).await?).await?;
         Ok(Some((searched.last_id, searched.files)))
     }
 
@@ -164,11 +164,11 @@ impl Store {
         let Some(first_id) = first_id else { return Ok(None) };
         let last_id = first_id + ROWS_AT_ONCE;
 
-        let query =
-            "SELECT hash FROM blocks WHERE id BETWEEN ? AND ? AND size IS NOT NULL AND small IS NULL AND NOT damaged";
-        let hashes: Vec<Vec<u8>> = sqlx::query_scalar(query).bind(first_id).bind(last_id).fetch_all(readers).await?;
-        let count = hashes.len() as u64;
-        let missing = self.shared.blocking(move |files| missing_files(files, hashes)).await?;
+        let query = "SELECT hash, place, size FROM blocks
+            WHERE id BETWEEN ? AND ? AND size IS NOT NULL AND small IS NULL AND NOT damaged";
+        let rows: Vec<Columns> = sqlx::query_as(query).bind(first_id).bind(last_id).fetch_all(readers).await?;
+        let count = rows.len() as u64;
+        let missing = self.shared.in_thread(move |shared| missing_files(shared, rows)).await?;
         Ok(Some(Searched { last_id, files: count, missing }))
     }
 }
@@ -177,15 +177,19 @@ impl Store {
 struct Searched {
     last_id: i64,
     files: u64,
-    /// The blocks without a file, each with the reason for the log.
-    missing: Vec<(Key, String)>,
+    missing: Vec<Suspect>,
 }
 
-fn missing_files(files: &BlockFiles, hashes: Vec<Vec<u8>>) -> io::Result<Vec<(Key, String)>> {
+/// The hash, the place and the size of a block.
+type Columns = (Vec<u8>, Option<i64>, Option<u64>);
+
+fn missing_files(shared: &Shared, rows: Vec<Columns>) -> io::Result<Vec<Suspect>> {
+    let mut reader = HomeReader::new(shared);
     let mut missing = Vec::new();
-    for key in hashes.into_iter().map(Key::from_bytes) {
-        if files.size(&key)?.is_none() {
-            missing.push((key, "its file has vanished".to_owned()));
+    for (hash, place, size) in rows {
+        let (key, home) = (Key::from_bytes(hash), Home::of(place, size, None));
+        if !reader.has(&key, &home)? {
+            missing.push(Suspect { key, place: home.place(), reason: "its file has vanished".to_owned() });
         }
     }
     Ok(missing)

@@ -41,7 +41,8 @@ pub(super) async fn take_over(shared: &Arc<Shared>) -> Result<()> {
         let is_imported = format == Some(1) && import(shared, &mut connection, &folder.join(INDEX)).await?;
         if !is_imported && (format == Some(1) || setting(&mut connection, IS_SET_UP).await? == 0) {
             let has_old_database = !shared.old_databases.lock().is_empty();
-            if format.is_some() || has_old_database || fs::read_dir(folder.join(BLOCKS))?.next().is_some() {
+            let has_blocks = !shared.packs.ids().is_empty() || fs::read_dir(folder.join(BLOCKS))?.next().is_some();
+            if format.is_some() || has_old_database || has_blocks {
                 tracing::error!(
                     "the index of the embedded node is lost or damaged; rebuilding it from what is on the disk"
                 );

@@ -1,15 +1,20 @@
 //! The block store. Each module below adds the methods of one job to [`Store`].
 
 mod adoption;
+mod appending;
 mod caching;
 mod checksums;
 mod collection;
+mod compaction;
 mod consistency;
 mod contents;
 mod damage;
+mod erasing;
 mod hashing;
 mod holders;
 mod holds;
+mod homes;
+mod indexing;
 mod legacy;
 mod neighbours;
 mod pins;
@@ -26,7 +31,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -40,6 +45,7 @@ use tokio_util::task::AbortOnDropHandle;
 pub use self::adoption::Adoption;
 pub use self::collection::{Collected, Cutoff, Rescued};
 pub use self::contents::{Contents, QUICK_LINKS};
+pub use self::erasing::Erased;
 pub use self::holders::Holders;
 pub use self::holds::{Hold, Holding, KeptSizes, OpenHold, Stage, UnfinishedUpload, UnpinnedSums};
 pub use self::neighbours::Neighbours;
@@ -53,6 +59,7 @@ use crate::database::{self, Database};
 use crate::files::{BLOCKS, BlockFiles, present};
 use crate::key::Key;
 use crate::lookup::Merging;
+use crate::packs::{OpenPack, PACKS, Packs};
 use crate::running_clock::RunningClock;
 use crate::{Result, StoreError, graph};
 
@@ -94,6 +101,17 @@ struct Shared {
     /// The damaged databases that `database` has replaced.
     old_databases: Mutex<Vec<rebuild::OldDatabase>>,
     files: BlockFiles,
+    packs: Packs,
+    /// The lock of [`appending::Placing`].
+    open_pack: tokio::sync::Mutex<Option<OpenPack>>,
+    /// Locked while packs are being indexed.
+    indexing: tokio::sync::Mutex<()>,
+    /// Locked while packs are being compacted.
+    tidying: tokio::sync::Mutex<()>,
+    /// Whether a rebuild has not found all records yet.
+    has_unindexed_packs: AtomicBool,
+    /// Signals that a pack must be closed, erased or compacted.
+    untidy: Notify,
     cache: Cache,
     clock: RunningClock,
     merging: Merging,
@@ -148,8 +166,22 @@ impl Store {
         store.load_uploads().await?;
         if !store.shared.options.is_read_only {
             store.replay_journals().await?;
+            store.index_last_packs().await?;
         }
         Ok(store)
+    }
+
+    /// A full or failing disk does not keep the store from opening. A rebuild indexes the packs later.
+    async fn index_last_packs(&self) -> Result<()> {
+        if self.is_rebuilding() {
+            return Ok(());
+        }
+        match self.index_packs(None).await {
+            Err(error @ StoreError::Closed(_)) => return Err(error),
+            Err(error) => tracing::warn!(%error, "cannot close the last packs; retrying later"),
+            Ok(()) => {}
+        }
+        Ok(())
     }
 
     /// Whether a folder contains a store of any format, or what is left of one.
@@ -159,7 +191,8 @@ impl Store {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_database = name.ends_with(".db") && DATABASES.iter().any(|start| name.starts_with(start));
-            if is_database || (entry.file_name() == BLOCKS && std::fs::read_dir(entry.path())?.next().is_some()) {
+            let is_for_blocks = name == BLOCKS || name == PACKS;
+            if is_database || (is_for_blocks && std::fs::read_dir(entry.path())?.next().is_some()) {
                 return Ok(true);
             }
         }
@@ -195,6 +228,7 @@ impl Store {
     /// Waits for the running transaction, and closes the database. Later calls fail.
     pub async fn close(&self) {
         self.shared.queue_space.close();
+        self.shared.placing().await.finish_pack().await;
         if !self.is_index_damaged() {
             // If this fails, garbage stays a little longer.
             let _ = self.save_running_time().await;
@@ -218,7 +252,14 @@ impl Shared {
         let loading = async { RunningClock::load(&mut *database.writer.acquire().await?, written_at).await };
         let clock = database.run("read the index", loading).await?;
         let old_databases = rebuild::find_old_databases(&options.folder).map_err(cannot_open)?;
+        let packs = Packs::open(&options.folder).map_err(cannot_open)?;
         let shared = Arc::new(Shared {
+            packs,
+            open_pack: tokio::sync::Mutex::default(),
+            indexing: tokio::sync::Mutex::default(),
+            tidying: tokio::sync::Mutex::default(),
+            has_unindexed_packs: AtomicBool::new(false),
+            untidy: Notify::new(),
             cache: Cache::new(&options.folder),
             options,
             database,
@@ -248,6 +289,12 @@ impl Shared {
         let mut connection = self.database.writer.acquire().await?;
         self.open_holds.load(&mut connection).await?;
         self.load_adoption(&mut connection).await?;
+        let last_pack = sqlx::query_scalar(
+            "SELECT max(ifnull(max(id), 0), ifnull((SELECT max(place) >> 32 FROM records), 0)) FROM packs",
+        );
+        self.packs.reserve_id(last_pack.fetch_one(&mut *connection).await?);
+        let is_rebuild = self.adoption.lock().is_some_and(|adoption| adoption.is_rebuild);
+        self.has_unindexed_packs.store(is_rebuild && !self.packs.ids().is_empty(), Ordering::Relaxed);
         self.load_totals(&mut connection).await
     }
 
@@ -301,8 +348,16 @@ impl Shared {
         T: Send + 'static,
         F: FnOnce(&BlockFiles) -> io::Result<T> + Send + 'static,
     {
+        self.in_thread(move |shared| work(&shared.files)).await
+    }
+
+    async fn in_thread<T, F>(self: &Arc<Self>, work: F) -> sqlx::Result<T>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Shared) -> io::Result<T> + Send + 'static,
+    {
         let shared = self.clone();
-        Ok(spawn_blocking(move || work(&shared.files)).await.unwrap_or_else(|error| Err(error.into()))?)
+        Ok(spawn_blocking(move || work(&shared)).await.unwrap_or_else(|error| Err(error.into()))?)
     }
 }
 

@@ -1,32 +1,32 @@
-//! Stores blocks. Callers prepare their blocks in parallel, and one task writes what has queued up, in transactions of
-//! limited size. A few blocks pass many.
+//! Stores blocks. Callers prepare their blocks in parallel, and one task appends what has queued up to a pack, syncs
+//! it once, and then commits the rows. A few blocks pass many.
 
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet, VecDeque};
-use std::io;
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use ipfs_unixfs::Verified;
 use pinfold_base::size::size_text;
-use pinfold_sqlite::lists::pieces;
 use serde_json::json;
-use sqlx::{QueryBuilder, Sqlite, SqliteConnection};
+use sqlx::SqliteConnection;
 use tokio::sync::{mpsc, oneshot};
 
+use super::homes::{Home, HomeReader};
 use super::{Holding, OpenHold, Shared, Store, closed, consistency};
 use crate::clock::now;
-use crate::files::{BlockFiles, LargeBlock, MAX_SMALL_BYTES, StagedFile};
+use crate::files::{MAX_SMALL_BYTES, is_shortage};
 use crate::graph::{self, NODES_PER_BLOCK, Node, for_list, list};
 use crate::key::{Checksum, Key, function_number};
 use crate::lookup::{block_id, key_list};
+use crate::packs::{NewRecord, Place};
+use crate::places::{self, Record};
 use crate::{Result, StoreError};
 
 /// Maximum size of the blocks that are queued or being written. When it is reached, callers wait.
 pub(super) const QUEUED_BYTES: usize = 24 * 1024 * 1024;
 /// Approximate memory of a block without its data.
 const ROW_BYTES: usize = 256;
-/// Blocks up to this size are all small, and are prepared in less time than the switch to another thread would take.
+/// Blocks up to this size are prepared in less time than the switch to another thread would take.
 const QUICK_BYTES: usize = 16 * 1024;
 /// Approximate limits of one transaction. Blocks and links count as rows. Every other change waits until it has ended.
 const BATCH_BYTES: usize = 8 * 1024 * 1024;
@@ -62,13 +62,10 @@ impl Origin {
 /// A block that is ready to be written.
 struct Arrival {
     node: Node,
-    function: i64,
     data: Bytes,
     /// `None` if the links cannot be read.
     children: Option<Vec<Node>>,
-    staged: Option<StagedFile>,
-    /// Only for a large block.
-    checksum: Option<Checksum>,
+    checksum: Checksum,
 }
 
 /// Blocks that are stored together or not at all.
@@ -125,20 +122,13 @@ impl Store {
 
         let store = self.clone();
         let (answer, answered) = oneshot::channel();
-        // The files are written in the background, so that the caller can receive the next blocks meanwhile.
+        // The blocks are prepared in the background, so that the caller can receive the next blocks meanwhile.
         tokio::spawn(async move {
             let prepared = async {
                 if bytes <= QUICK_BYTES {
                     return Ok(blocks.into_iter().map(Arrival::of).collect());
                 }
-                let prepare = move |files: &BlockFiles| {
-                    let mut arrivals: Vec<Arrival> = blocks.into_iter().map(Arrival::of).collect();
-                    if is_new {
-                        stage_large(files, &mut arrivals)?;
-                    }
-                    Ok(arrivals)
-                };
-                store.shared.blocking(prepare).await
+                store.shared.in_thread(move |_| Ok(blocks.into_iter().map(Arrival::of).collect())).await
             };
             let stored = match store.shared.run("store blocks", prepared).await {
                 Ok(arrivals) => store.write_in_groups(arrivals, &origin).await,
@@ -181,24 +171,12 @@ impl Arrival {
         let data = block.into_data();
         let children = Node::children(&cid, &data);
         let node = Node::of(&cid);
-        let checksum = (data.len() > MAX_SMALL_BYTES).then(|| node.key.checksum(&data));
-        Arrival { node, function: function_number(&cid), data, children, staged: None, checksum }
+        Arrival { checksum: node.key.checksum(&data), node, data, children }
     }
 
     fn is_small(&self) -> bool {
         self.data.len() <= MAX_SMALL_BYTES
     }
-}
-
-/// Writes the files of the large blocks under temporary names.
-fn stage_large(files: &BlockFiles, arrivals: &mut [Arrival]) -> io::Result<()> {
-    let large: Vec<&mut Arrival> = arrivals.iter_mut().filter(|arrival| !arrival.is_small()).collect();
-    let contents: Vec<(&Key, &Bytes)> = large.iter().map(|arrival| (&arrival.node.key, &arrival.data)).collect();
-    let staged = files.stage(&contents)?;
-    for (arrival, staged) in large.into_iter().zip(staged) {
-        arrival.staged = staged;
-    }
-    Ok(())
 }
 
 /// Writes queued blocks until the store is dropped.
@@ -246,77 +224,145 @@ impl Group {
     }
 }
 
-/// The row of a small block that the store has, with its function and its data. `None` for a file.
-type Stored = Option<(i64, (i64, Vec<u8>))>;
+/// What the index says about a block that the store has.
+#[derive(Clone)]
+struct Stored {
+    home: Home,
+    /// The ID of its row in the table `small`, and the function in that row.
+    small: Option<(i64, Option<i64>)>,
+}
 
 async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx::Result<()> {
-    let mut writing = shared.begin().await?;
-    let stored = read_stored(&mut writing, batch).await?;
+    let mut placing = shared.placing().await;
+    let stored = read_stored(&mut *shared.database.writer.acquire().await?, batch).await?;
     refuse_excess(shared, batch, &stored);
-
-    let large = take_large(batch);
-    if !large.is_empty() {
-        shared.blocking(move |files| files.publish(large)).await?;
-    }
-
     let arrivals: Vec<(&Arrival, &Origin)> =
         batch.iter().flat_map(|group| group.arrivals.iter().map(|arrival| (arrival, &group.origin))).collect();
-    let small = write_small(&mut writing, &arrivals, &stored).await?;
+
+    let new = without_intact(shared, &arrivals, &stored).await?;
+    let keys: Vec<Key> = new.iter().map(|record| record.key.clone()).collect();
+    let appended = placing.append(new).await?;
+    let places: HashMap<&Key, (Place, u64)> = keys.iter().zip(appended.records.iter().copied()).collect();
+
+    let mut writing = shared.begin().await?;
+    let replaced: Vec<Key> = keys.iter().filter(|key| stored.contains_key(key)).cloned().collect();
+    give_up_homes(&mut writing, &replaced, &stored).await?;
     let nodes: Vec<&Node> = arrivals.iter().map(|(arrival, _)| &arrival.node).collect();
     let ids = graph::node_ids(&mut writing, &nodes).await?;
     write_links(&mut writing, &arrivals, &ids).await?;
 
     let mut rows = Vec::with_capacity(arrivals.len());
+    let mut records = BTreeMap::new();
     for ((arrival, origin), id) in arrivals.iter().zip(&ids) {
+        let block = id / NODES_PER_BLOCK;
         let released_at = match origin {
             Origin::Adopted(since) => *since,
             // No row has a lower value, so it keeps its own.
             Origin::Upload(_) | Origin::Fetched | Origin::Disk | Origin::Vouched(_) => graph::PURGED_AT,
         };
-        let checksum = arrival.checksum.map(hex::encode);
-        rows.push(json!([
-            id / NODES_PER_BLOCK,
-            arrival.data.len(),
-            small.get(&arrival.node.key),
-            released_at,
-            checksum
-        ]));
+        let checksum = (!arrival.is_small()).then(|| hex::encode(arrival.checksum));
+        let place = places.get(&arrival.node.key).map(|&(place, length)| {
+            records.insert(place, Record { place, length, block });
+            place.number()
+        });
+        rows.push(json!([block, arrival.data.len(), place, released_at, checksum]));
     }
     let update = "UPDATE nodes SET parsed = 1 WHERE id IN (SELECT value FROM json_each(?)) AND parsed = 0;
-        UPDATE blocks SET size = j.value ->> 1, small = j.value ->> 2, damaged = 0, checked_at = ?,
+        UPDATE blocks SET size = j.value ->> 1, place = ifnull(j.value ->> 2, place),
+            small = iif(j.value ->> 2 IS NULL, small, NULL), damaged = 0, checked_at = ?,
             checksum = unhex(j.value ->> 4), released_at = iif(holds, released_at, max(released_at, j.value ->> 3))
         FROM json_each(?) j WHERE blocks.id = j.value ->> 0";
     sqlx::query(update).bind(list(&ids)).bind(now()).bind(json!(rows).to_string()).execute(&mut *writing).await?;
+    if !records.is_empty() {
+        places::add(&mut writing, &Vec::from_iter(records.into_values()), appended.end()).await?;
+    }
     let added = arrivals.len().saturating_sub(stored.len());
     shared.merging.advance(&mut writing, added as u64, shared.usage().blocks).await?;
     shared.commit(writing).await?;
+    placing.go_on_after(appended);
+
+    if !replaced.is_empty() {
+        shared.untidy.notify_one();
+        let files: Vec<Key> = replaced.into_iter().filter(|key| matches!(stored[key].home, Home::File)).collect();
+        // A file that stays is removed by the next scrub.
+        let _ = shared.blocking(move |store| store.remove(&files)).await;
+    }
     Ok(())
 }
 
 /// Returns those blocks of a batch that the store has already.
 async fn read_stored(connection: &mut SqliteConnection, batch: &[Group]) -> sqlx::Result<HashMap<Key, Stored>> {
+    type Columns = (Vec<u8>, Option<i64>, u64, Option<i64>, Option<i64>, Option<Vec<u8>>);
     let query = concat!(
-        "SELECT b.hash, s.id, s.function, s.data FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
+        "SELECT b.hash, b.place, b.size, s.id, s.function, s.data FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
         block_id!("j.value"),
         "
         LEFT JOIN small s ON s.id = b.small WHERE b.size IS NOT NULL"
     );
     let keys = key_list(batch.iter().flat_map(|group| &group.arrivals).map(|arrival| &arrival.node.key));
-    let query = sqlx::query_as::<_, (Vec<u8>, Option<i64>, Option<i64>, Option<Vec<u8>>)>(query).bind(keys);
-    let rows = query.fetch_all(connection).await?;
-    Ok(rows.into_iter().map(|(hash, id, function, data)| (Key::from_bytes(hash), id.zip(function.zip(data)))).collect())
+    let rows: Vec<Columns> = sqlx::query_as(query).bind(keys).fetch_all(connection).await?;
+    let stored = |(hash, place, size, id, function, data): Columns| {
+        (Key::from_bytes(hash), Stored { home: Home::of(place, Some(size), data), small: id.map(|id| (id, function)) })
+    };
+    Ok(rows.into_iter().map(stored).collect())
 }
 
-/// Returns the large blocks of a batch, and moves their staged files out of it.
-fn take_large(batch: &mut [Group]) -> Vec<LargeBlock> {
-    let mut large = Vec::new();
-    for arrival in batch.iter_mut().flat_map(|group| &mut group.arrivals) {
-        if !arrival.is_small() {
-            let staged = arrival.staged.take();
-            large.push(LargeBlock { key: arrival.node.key.clone(), data: arrival.data.clone(), staged });
-        }
+/// Returns the blocks that must be written, each once: those that are new, and those whose data on the disk differs.
+async fn without_intact(
+    shared: &Arc<Shared>,
+    arrivals: &[(&Arrival, &Origin)],
+    stored: &HashMap<Key, Stored>,
+) -> sqlx::Result<Vec<NewRecord>> {
+    let has_unknown_files = shared.adoption.lock().is_some();
+    let mut seen = HashSet::new();
+    let mut candidates = Vec::new();
+    for (arrival, origin) in arrivals.iter().filter(|(arrival, _)| seen.insert(&arrival.node.key)) {
+        let key = &arrival.node.key;
+        let may_be_file = (has_unknown_files || !origin.is_new()).then_some(Home::File);
+        let home = stored.get(key).map_or(may_be_file, |stored| Some(stored.home.clone()));
+        // The small files of format 1 move into packs. A row with a wrong function could not be rescued.
+        let function = stored.get(key).and_then(|stored| stored.small?.1);
+        let home = home.filter(|home| match home {
+            Home::Pack { .. } => true,
+            Home::Row(_) => function == key.to_cid().as_ref().map(function_number),
+            Home::File => !arrival.is_small(),
+        });
+        candidates.push((NewRecord { key: key.clone(), data: arrival.data.clone(), checksum: arrival.checksum }, home));
     }
-    large
+    if candidates.iter().all(|(_, home)| home.is_none()) {
+        return Ok(candidates.into_iter().map(|(record, _)| record).collect());
+    }
+
+    let compare = move |shared: &Shared| {
+        let mut reader = HomeReader::new(shared);
+        let mut new = Vec::new();
+        for (record, home) in candidates {
+            match home.map_or(Ok(None), |home| reader.read(&record.key, home)) {
+                Ok(Some(data)) if data == record.data => {}
+                Err(error) if is_shortage(&error) => return Err(error),
+                Ok(_) | Err(_) => new.push(record),
+            }
+        }
+        Ok(new)
+    };
+    shared.in_thread(compare).await
+}
+
+/// Removes the records and the rows that new copies of these blocks replace.
+async fn give_up_homes(
+    connection: &mut SqliteConnection,
+    keys: &[Key],
+    stored: &HashMap<Key, Stored>,
+) -> sqlx::Result<()> {
+    let with_data: Vec<Key> = keys.iter().filter(|key| !matches!(stored[*key].home, Home::File)).cloned().collect();
+    if with_data.is_empty() {
+        return Ok(());
+    }
+    consistency::check_places(connection, &with_data).await?;
+    places::doom(connection, &Vec::from_iter(keys.iter().filter_map(|key| stored[key].home.place()))).await?;
+    let rows: Vec<i64> = keys.iter().filter_map(|key| Some(stored[key].small?.0)).collect();
+    for_list(connection, "DELETE FROM small WHERE id IN (SELECT value FROM json_each(?))", &list(&rows)).await?;
+    Ok(())
 }
 
 /// Ends the groups that do not fit into the storage limit.
@@ -346,52 +392,6 @@ fn refuse_excess(shared: &Shared, batch: &mut Vec<Group>, stored: &HashMap<Key, 
             ))));
         }
     }
-}
-
-/// Writes the small blocks that are new or damaged. Returns the rows of all small blocks.
-async fn write_small<'a>(
-    connection: &mut SqliteConnection,
-    arrivals: &[(&'a Arrival, &Origin)],
-    stored: &HashMap<Key, Stored>,
-) -> sqlx::Result<HashMap<&'a Key, i64>> {
-    if arrivals.iter().all(|(arrival, _)| !arrival.is_small()) {
-        return Ok(HashMap::new());
-    }
-    let query = "SELECT max(ifnull(max(id), 0), ifnull((SELECT seq FROM sqlite_sequence), 0)) FROM small";
-    let mut last_id: i64 = sqlx::query_scalar(query).fetch_one(&mut *connection).await?;
-
-    let mut ids = HashMap::new();
-    let mut rows = Vec::new();
-    for &(arrival, _) in arrivals {
-        let key = &arrival.node.key;
-        if !arrival.is_small() {
-            continue;
-        }
-        let Entry::Vacant(entry) = ids.entry(key) else { continue };
-        match stored.get(key) {
-            Some(Some((id, (function, data)))) => {
-                entry.insert(*id);
-                if *data != arrival.data || *function != arrival.function {
-                    consistency::check_places(connection, std::slice::from_ref(key)).await?;
-                    rows.push((*id, arrival));
-                }
-            }
-            Some(None) | None => {
-                last_id += 1;
-                entry.insert(last_id);
-                rows.push((last_id, arrival));
-            }
-        }
-    }
-
-    for (_, piece) in pieces(&rows) {
-        let mut insert = QueryBuilder::<Sqlite>::new("INSERT OR REPLACE INTO small ");
-        insert.push_values(piece, |mut values, (id, arrival)| {
-            values.push_bind(id).push_bind(arrival.function).push_bind(&arrival.data[..]);
-        });
-        insert.build().execute(&mut *connection).await?;
-    }
-    Ok(ids)
 }
 
 /// Returns the nodes that each hold gets. With [`Holding::OwnBlocks`], it gets a block without its links unless it

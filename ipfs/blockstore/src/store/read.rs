@@ -7,16 +7,19 @@ use ipfs_unixfs::Verified;
 use pinfold_base::{Cid, PinMode};
 use serde_json::json;
 
-use super::{Store, checksums};
-use crate::Result;
-use crate::files::{BlockFiles, Found};
+use super::homes::{Home, HomeReader, Suspect};
+use super::{Shared, Store, checksums};
+use crate::files::Found;
 use crate::graph::{Node, RESCUED_AT};
-use crate::key::Key;
+use crate::key::{Checksum, Key};
 use crate::lookup::{block_id, key_list};
+use crate::{Result, StoreError};
 
 /// Limits on the blocks that are read together. The size is approximate.
 const RUN_BLOCKS: usize = 128;
 pub(super) const RUN_BYTES: usize = 2 * 1024 * 1024;
+/// Maximum number of attempts to read blocks that are being moved.
+const MAX_ATTEMPTS: usize = 16;
 
 /// Who gets the blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +52,15 @@ pub enum Remainder {
     Unknown,
 }
 
-/// What the index says about a block that is to be read: whether it is stored, whether it belongs only to removed pins,
-/// its data if it is small, and its checksum if it is large.
-type Row = (bool, bool, Option<Vec<u8>>, Option<Vec<u8>>);
+/// What the index says about a block that is to be read.
+struct Row {
+    cid: Cid,
+    is_stored: bool,
+    /// Whether it belongs only to removed pins.
+    is_removed: bool,
+    home: Home,
+    checksum: Option<Checksum>,
+}
 
 /// What shows that a large block is intact. Small ones are always hashed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,51 +86,49 @@ impl Store {
     }
 
     async fn read_run(&self, cids: &[Cid], reader: Reader, proof: Proof) -> Result<Vec<Option<Verified>>> {
-        let cids = cids[..cids.len().min(RUN_BLOCKS)].to_vec();
+        let cids = &cids[..cids.len().min(RUN_BLOCKS)];
+        for _ in 0..MAX_ATTEMPTS {
+            let work = async {
+                let rows = self.rows(cids).await?;
+                // All blocks are read on one blocking thread, because switching threads for each would be slower.
+                let queue = self.checksums.clone();
+                self.shared.in_thread(move |shared| verify_run(shared, rows, reader, proof, &queue)).await
+            };
+            let (blocks, suspects) = self.shared.run("read blocks", work).await?;
+            let suspected = suspects.len();
+            let damaged = self.without_moved(suspects).await?;
+            let has_moved = damaged.len() < suspected;
+            // Only log an error, because the reader can get the block from another source.
+            if let Err(error) = self.mark_damaged(damaged).await {
+                tracing::error!(%error, "cannot record that a block is damaged");
+            }
+            if !has_moved {
+                return Ok(blocks);
+            }
+        }
+        Err(StoreError::Timeout("embedded node: cannot read blocks: they keep moving; try again".to_owned()))
+    }
+
+    async fn rows(&self, cids: &[Cid]) -> sqlx::Result<Vec<Row>> {
+        type Columns = (Option<u64>, bool, Option<i64>, Option<Vec<u8>>, Option<Vec<u8>>);
         // A rebuild does not know which blocks were removed, so all count as removed until a pin needs them again.
         let is_rebuilding = self.is_rebuilding() || self.is_moving_blocks();
         let query = concat!(
-            "SELECT b.size IS NOT NULL, ifnull(b.holds, 0) = 0 AND (?2 OR b.removed IS 1 OR b.released_at IS ?3),
-                s.data, CAST(b.checksum AS BLOB)
+            "SELECT b.size, ifnull(b.holds, 0) = 0 AND (?2 OR b.removed IS 1 OR b.released_at IS ?3),
+                b.place, s.data, CAST(b.checksum AS BLOB)
             FROM json_each(?1) j LEFT JOIN blocks b ON b.id = ",
             block_id!("j.value"),
             " LEFT JOIN small s ON s.id = b.small"
         );
-        let hashes = key_list(cids.iter().map(Key::of));
-        let work = async {
-            let old = self.shared.read_old(&cids).await;
-            let query = sqlx::query_as(query).bind(hashes).bind(is_rebuilding).bind(RESCUED_AT);
-            let mut rows: Vec<Row> = query.fetch_all(&self.shared.database.readers).await?;
-            for ((_, _, data, _), old) in rows.iter_mut().zip(old) {
-                if data.is_none() {
-                    *data = old.map(|block| block.into_data().into());
-                }
-            }
-            // All blocks are read on one blocking thread, because switching threads for each would be slower.
-            let queue = self.checksums.clone();
-            self.shared
-                .blocking(move |files| verify_run(files, cids.into_iter().zip(rows), reader, proof, &queue))
-                .await
+        let old = self.shared.read_old(cids).await;
+        let query = sqlx::query_as(query).bind(key_list(cids.iter().map(Key::of))).bind(is_rebuilding).bind(RESCUED_AT);
+        let found: Vec<Columns> = query.fetch_all(&self.shared.database.readers).await?;
+        let row = |((cid, old), (size, is_removed, place, data, checksum)): ((&Cid, Option<Verified>), Columns)| {
+            let data = data.or(old.map(|block| block.into_data().into()));
+            let (home, checksum) = (Home::of(place, size, data), checksums::of_column(checksum));
+            Row { cid: *cid, is_stored: size.is_some(), is_removed, home, checksum }
         };
-
-        let mut blocks = Vec::new();
-        let mut damaged = Vec::new();
-        for (cid, found) in self.shared.run("read blocks", work).await? {
-            match found {
-                Found::Intact(block) => blocks.push(Some(block)),
-                Found::Absent => blocks.push(None),
-                Found::Damaged(reason) => {
-                    damaged.push((Key::of(&cid), reason));
-                    blocks.push(None);
-                }
-            }
-        }
-
-        // Only log an error, because the reader can get the block from another source.
-        if let Err(error) = self.mark_damaged(damaged).await {
-            tracing::error!(%error, "cannot record that a block is damaged");
-        }
-        Ok(blocks)
+        Ok(cids.iter().zip(old).zip(found).map(row).collect())
     }
 
     /// Whether the data of a block exists, and is not known to be damaged. This hashes it only after damage that could
@@ -138,21 +145,17 @@ impl Store {
             self.shared.suspects.lock().remove(&key);
         }
 
-        let work = async {
-            let query =
-                sqlx::query_as(concat!("SELECT damaged, small IS NOT NULL FROM blocks WHERE id = ", block_id!("?1")))
-                    .bind(key.for_lookup());
-            let row: Option<(bool, bool)> = query.fetch_optional(&self.shared.database.readers).await?;
-            let (is_damaged, is_small) = row.unwrap_or((false, false));
-            if is_damaged {
-                return Ok(false);
-            }
-            if is_small {
-                return Ok(true);
-            }
-            self.shared.blocking(move |files| Ok(files.size(&key)?.is_some())).await
-        };
-        self.shared.run("look up a block", work).await
+        let query = concat!("SELECT damaged, place, size, small IS NOT NULL FROM blocks WHERE id = ", block_id!("?1"));
+        let query = sqlx::query_as(query).bind(key.for_lookup()).fetch_optional(&self.shared.database.readers);
+        let row: Option<(bool, Option<i64>, Option<u64>, bool)> = self.shared.run("look up a block", query).await?;
+        let (is_damaged, place, size, is_small) = row.unwrap_or_default();
+        if is_damaged || is_small {
+            return Ok(!is_damaged);
+        }
+        let looking =
+            self.shared.in_thread(move |shared| HomeReader::new(shared).has(&key, &Home::of(place, size, None)));
+        // The block may have moved meanwhile.
+        Ok(self.shared.run("look up a block", looking).await? || (place.is_some() && self.get(cid).await?.is_some()))
     }
 
     /// Says for each block whether a pin or a hold needs it, and if so, its size unless it is absent or
@@ -222,39 +225,43 @@ impl Store {
 
 /// Reads and verifies blocks until about [`RUN_BYTES`] are reached.
 fn verify_run(
-    files: &BlockFiles,
-    rows: impl Iterator<Item = (Cid, Row)>,
+    shared: &Shared,
+    rows: Vec<Row>,
     reader: Reader,
     proof: Proof,
     new_checksums: &checksums::Queue,
-) -> io::Result<Vec<(Cid, Found)>> {
+) -> io::Result<(Vec<Option<Verified>>, Vec<Suspect>)> {
+    let mut homes = HomeReader::new(shared);
     let mut run = Vec::new();
+    let mut suspects = Vec::new();
     let mut bytes = 0;
-    for (cid, (is_stored, is_removed, data, checksum)) in rows {
-        let checksum = checksums::of_column(checksum);
-        let found = if is_removed && reader == Reader::Stranger {
-            Found::Absent
-        } else if let Some(data) = data {
-            Found::check(&cid, data.into())
-        } else if bytes >= RUN_BYTES {
-            break;
-        } else {
-            match files.read(&cid, checksum.filter(|_| proof == Proof::ChecksumOrHash)) {
-                Ok(Found::Absent) if is_stored => Found::Damaged("its data has vanished".to_owned()),
-                Ok(found) => found,
-                Err(error) if run.is_empty() => return Err(error),
-                // The next call begins with the block that has failed.
-                Err(_) => break,
-            }
-        };
-
-        if let Found::Intact(block) = &found {
-            bytes += block.data().len();
-            if is_stored && checksum.is_none() {
-                checksums::correct(new_checksums, block, None);
-            }
+    for Row { cid, is_stored, is_removed, home, checksum } in rows {
+        if is_removed && reader == Reader::Stranger {
+            run.push(None);
+            continue;
         }
-        run.push((cid, found));
+        if bytes >= RUN_BYTES {
+            break;
+        }
+        let (key, place) = (Key::of(&cid), home.place());
+        let reason = match Found::of(&cid, homes.read(&key, home), checksum.filter(|_| proof == Proof::ChecksumOrHash))
+        {
+            Ok(Found::Intact(block)) => {
+                bytes += block.data().len();
+                if is_stored && checksum.is_none() {
+                    checksums::correct(new_checksums, &block, None);
+                }
+                run.push(Some(block));
+                continue;
+            }
+            Ok(Found::Absent) => is_stored.then(|| "its data has vanished".to_owned()),
+            Ok(Found::Damaged(reason)) => Some(reason),
+            Err(error) if run.is_empty() => return Err(error),
+            // The next call begins with the block that has failed.
+            Err(_) => break,
+        };
+        suspects.extend(reason.map(|reason| Suspect { key, place, reason }));
+        run.push(None);
     }
-    Ok(run)
+    Ok((run, suspects))
 }

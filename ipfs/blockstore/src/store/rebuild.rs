@@ -1,9 +1,10 @@
-//! Moves the small blocks of a damaged database into the new one, and serves them from the old one until then.
+//! Moves the small blocks of a damaged database into packs. Until the new index has all blocks, the old one finds them.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ipfs_unixfs::Verified;
@@ -11,6 +12,7 @@ use pinfold_base::Cid;
 use pinfold_base::worker::Run;
 use sqlx::SqlitePool;
 
+use super::homes::{Home, HomeReader};
 use super::put::Origin;
 use super::{Shared, Store};
 use crate::clock::now;
@@ -19,6 +21,8 @@ use crate::files::present;
 use crate::graph::RESCUED_AT;
 use crate::key::Key;
 use crate::lookup::block_id;
+use crate::packs::Place;
+use crate::places::{self, PackState};
 use crate::salvage::DamagedDatabase;
 use crate::{Result, StoreError};
 
@@ -35,6 +39,12 @@ pub(super) struct OldDatabase {
 }
 
 impl OldDatabase {
+    async fn home_in_pack(&self, cid: &Cid) -> Option<Home> {
+        let query = sqlx::query_as(concat!("SELECT place, size FROM blocks WHERE id = ", block_id!("?1")));
+        let (place, size) = query.bind(Key::of(cid).for_lookup()).fetch_optional(&self.readers).await.ok()??;
+        Some(Home::Pack { place: Place::of_number(place), size })
+    }
+
     async fn small_block(&self, cid: &Cid) -> Option<Verified> {
         const QUERY: &str =
             concat!("SELECT data FROM blocks b CROSS JOIN small s ON s.id = b.small WHERE b.id = ", block_id!("?1"));
@@ -77,12 +87,20 @@ fn databases_in(folder: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
 impl Shared {
     /// Returns for each block its data, if a damaged database can still find it. Call this before asking the new
     /// database, because a block may move in between.
-    pub(super) async fn read_old(&self, cids: &[Cid]) -> Vec<Option<Verified>> {
+    pub(super) async fn read_old(self: &Arc<Self>, cids: &[Cid]) -> Vec<Option<Verified>> {
         let mut blocks = vec![None; cids.len()];
         let databases = self.old_databases.lock().clone();
         for database in databases {
             for (cid, block) in cids.iter().zip(&mut blocks).filter(|(_, block)| block.is_none()) {
                 *block = database.small_block(cid).await;
+                if block.is_none()
+                    && self.has_unindexed_packs.load(Ordering::Relaxed)
+                    && let Some(home) = database.home_in_pack(cid).await
+                {
+                    let key = Key::of(cid);
+                    let data = self.in_thread(move |shared| HomeReader::new(shared).read(&key, home)).await;
+                    *block = data.ok().flatten().and_then(|data| Verified::check(*cid, data.into()).ok());
+                }
             }
         }
         blocks
@@ -90,10 +108,10 @@ impl Shared {
 }
 
 impl Store {
-    /// Whether some small blocks are still in a damaged database. Reading them works only if its indexes do, and pinning
-    /// them would need their space twice.
+    /// Whether a rebuild has not found all blocks in packs and in damaged databases yet. Reading them works only if the
+    /// old index does, and pinning them would need their space twice.
     pub fn is_moving_blocks(&self) -> bool {
-        !self.shared.old_databases.lock().is_empty()
+        self.shared.has_unindexed_packs.load(Ordering::Relaxed) || !self.shared.old_databases.lock().is_empty()
     }
 
     /// The files with those parts of damaged databases that could not be read or understood.
@@ -119,11 +137,15 @@ impl Store {
         Ok(())
     }
 
-    /// Looks into the [`remains`](Store::remains) again if a pin lacks a block, because the disk may have recovered, and
-    /// because 0.3.0 has left more there.
+    /// Looks into the [`remains`](Store::remains) and unreadable packs again if a pin lacks a block, because the disk may
+    /// have recovered, and because 0.3.0 has left more there.
     pub async fn search_remains(&self, run: &mut Run) -> Result<()> {
         let remains = self.remains();
-        if remains.is_empty() {
+        let work = async {
+            places::packs_in(&mut *self.shared.database.readers.acquire().await?, PackState::Unreadable).await
+        };
+        let packs = self.shared.run("list packs", work).await?;
+        if remains.is_empty() && packs.is_empty() {
             return Ok(());
         }
         let query = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM nodes WHERE needed AND state = 0)");
@@ -134,6 +156,7 @@ impl Store {
         }
 
         self.hold_rescued().await?;
+        self.index_unreadable_packs(&packs, run).await?;
         for path in &remains {
             if !self.move_blocks(path, run).await? {
                 self.shared.run("delete the damaged index", async { Ok(delete(path)?) }).await?;

@@ -3,20 +3,24 @@
 
 use std::io;
 
+use bytes::Bytes;
 use ipfs_unixfs::{MAX_BLOCK_BYTES, Verified};
 use pinfold_base::Cid;
 use sqlx::FromRow as _;
 
-use super::{Store, checksums, consistency};
+use super::homes::{Home, HomeReader, Suspect};
+use super::{Shared, Store, checksums, consistency};
 use crate::Result;
 use crate::database::{contradiction, set, setting};
-use crate::files::{BlockFiles, Found, in_parallel, is_shortage};
+use crate::files::{MAX_SMALL_BYTES, in_parallel, is_shortage};
 use crate::key::{Checksum, Key, function_number};
 use crate::lookup::block_id;
 
 /// Limits of one step. The size is approximate.
 const STEP_BLOCKS: u32 = 256;
 const STEP_BYTES: u64 = 32 * MAX_BLOCK_BYTES as u64;
+/// Number of large blocks that are read one after the other, and then hashed in parallel.
+const HASHED_AT_ONCE: usize = 16;
 
 // The keys of the state in the table `meta`.
 const DUE_AT: &str = "scrub_due";
@@ -56,8 +60,9 @@ struct Row {
     /// `None` if only links to the block are known.
     size: Option<u64>,
     is_marked: bool,
-    /// The function and the data of a small block.
-    small: Option<(i64, Vec<u8>)>,
+    home: Home,
+    /// The function in its row of the table `small`.
+    function: Option<i64>,
     checksum: Option<Checksum>,
 }
 
@@ -97,13 +102,14 @@ impl Store {
         let rows = self.shared.run("check the index", self.checked_rows(position)).await?;
         let Some(last_id) = rows.last().map(|row| row.id) else { return Ok(None) };
         let queue = self.checksums.clone();
-        let hashing = self.shared.blocking(move |files| hash_rows(files, rows, &queue));
+        let hashing = self.shared.in_thread(move |shared| hash_rows(shared, rows, &queue));
         let hashed = self.shared.run("hash blocks", hashing).await?;
 
         // The pass goes on even if the disk refuses these writes.
         let mut damaged = hashed.missing;
-        let found = hashed.damaged.len() as u64;
-        damaged += self.mark_damaged(hashed.damaged).await.unwrap_or_else(|error| {
+        let unreadable = self.without_moved(hashed.damaged).await?;
+        let found = unreadable.len() as u64;
+        damaged += self.mark_damaged(unreadable).await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot record that a block is damaged");
             found
         });
@@ -120,9 +126,10 @@ impl Store {
     /// Returns the rows of one step. Fails if the index contradicts itself about them.
     async fn checked_rows(&self, position: i64) -> sqlx::Result<Vec<Row>> {
         type Blob = Option<Vec<u8>>;
-        type Columns = (i64, Vec<u8>, Blob, Option<i64>, Option<u64>, Option<bool>, Option<i64>, Blob, Blob);
+        type Columns =
+            (i64, Vec<u8>, Blob, Option<i64>, Option<u64>, Option<bool>, Option<i64>, Blob, Blob, Option<i64>);
         let query = concat!(
-            "SELECT t.id, t.hash, t.short_key, b.id, b.size, b.damaged, s.function, s.data, CAST(b.checksum AS BLOB)
+            "SELECT t.id, t.hash, t.short_key, b.id, b.size, b.damaged, s.function, s.data, CAST(b.checksum AS BLOB), b.place
             FROM blocks t LEFT JOIN blocks b ON b.id = ",
             block_id!("hex(ifnull(t.short_key, zeroblob(6))) || hex(t.hash)"),
             " LEFT JOIN small s ON s.id = b.small WHERE t.id > ? ORDER BY t.id LIMIT +?"
@@ -134,7 +141,7 @@ impl Store {
         let mut last_id = position;
         let mut bytes = 0_u64;
         for columns in &found {
-            let (id, hash, short_key, found_id, size, is_marked, function, data, checksum) =
+            let (id, hash, short_key, found_id, size, is_marked, function, data, checksum, place) =
                 Columns::from_row(columns)?;
             let key = Key::from_bytes(hash);
             if id <= last_id || found_id != Some(id) || short_key.is_some_and(|short| short != key.short()) {
@@ -142,7 +149,15 @@ impl Store {
             }
             let cid = key.to_cid().ok_or_else(|| contradiction("a block has an invalid hash"))?;
             let checksum = checksums::of_column(checksum);
-            rows.push(Row { id, cid, size, is_marked: is_marked == Some(true), small: function.zip(data), checksum });
+            rows.push(Row {
+                id,
+                cid,
+                size,
+                is_marked: is_marked == Some(true),
+                home: Home::of(place, size, data),
+                function,
+                checksum,
+            });
             last_id = id;
             bytes = bytes.saturating_add(size.unwrap_or(0));
             if bytes >= STEP_BYTES {
@@ -159,19 +174,35 @@ struct Hashed {
     blocks: u64,
     /// Number of blocks that a complete pin has had, and that are known to be gone.
     missing: u64,
-    /// The damaged blocks, each with the reason.
-    damaged: Vec<(Key, String)>,
+    damaged: Vec<Suspect>,
     /// Intact blocks whose rows are wrong about them.
     misdescribed: Vec<Verified>,
 }
 
-fn hash_rows(files: &BlockFiles, mut rows: Vec<Row>, new_checksums: &checksums::Queue) -> io::Result<Hashed> {
+fn hash_rows(shared: &Shared, mut rows: Vec<Row>, new_checksums: &checksums::Queue) -> io::Result<Hashed> {
     let missing = rows.iter().filter(|row| row.size.is_none() && row.is_marked).count() as u64;
     rows.retain(|row| row.size.is_some());
-    let (small, large): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| row.small.is_some());
-    let mut verdicts = in_parallel(&large, |row| verdict(files, row, new_checksums))?;
-    for row in &small {
-        verdicts.push(verdict(files, row, new_checksums)?);
+    // One reader that follows the order of the disk makes no seeks.
+    rows.sort_by_key(|row| row.home.place());
+    let mut reader = HomeReader::new(shared);
+    let mut verdicts = Vec::new();
+    let mut large = Vec::new();
+    for (at, row) in rows.iter().enumerate() {
+        let data = match reader.read(&Key::of(&row.cid), row.home.clone()) {
+            Ok(data) => data.map(Bytes::from).ok_or_else(|| "its data has vanished".to_owned()),
+            Err(error) if is_shortage(&error) => return Err(error),
+            // Readers do not get this block either.
+            Err(error) => Err(error.to_string()),
+        };
+        if row.size > Some(MAX_SMALL_BYTES as u64) {
+            large.push((row, data));
+        } else {
+            verdicts.push(verdict(row, data, new_checksums));
+        }
+        if large.len() == HASHED_AT_ONCE || at + 1 == rows.len() {
+            verdicts.extend(in_parallel(&large, |(row, data)| Ok(verdict(row, data.clone(), new_checksums)))?);
+            large.clear();
+        }
     }
 
     let mut hashed = Hashed { blocks: verdicts.len() as u64 + missing, missing, ..Hashed::default() };
@@ -179,7 +210,7 @@ fn hash_rows(files: &BlockFiles, mut rows: Vec<Row>, new_checksums: &checksums::
         match verdict {
             Verdict::Intact => {}
             Verdict::Misdescribed(block) => hashed.misdescribed.push(block),
-            Verdict::Damaged(key, reason) => hashed.damaged.push((key, reason)),
+            Verdict::Damaged(suspect) => hashed.damaged.push(suspect),
         }
     }
     Ok(hashed)
@@ -188,27 +219,18 @@ fn hash_rows(files: &BlockFiles, mut rows: Vec<Row>, new_checksums: &checksums::
 enum Verdict {
     Intact,
     Misdescribed(Verified),
-    Damaged(Key, String),
+    Damaged(Suspect),
 }
 
-fn verdict(files: &BlockFiles, row: &Row, new_checksums: &checksums::Queue) -> io::Result<Verdict> {
-    let found = match &row.small {
-        Some((_, data)) => Found::check(&row.cid, data.clone().into()),
-        None => match files.read(&row.cid, None) {
-            Ok(found) => found,
-            Err(error) if is_shortage(&error) => return Err(error),
-            // Readers do not get this block either.
-            Err(error) => Found::Damaged(error.to_string()),
-        },
-    };
-    Ok(match found {
-        Found::Absent => Verdict::Damaged(Key::of(&row.cid), "its data has vanished".to_owned()),
-        Found::Damaged(reason) => Verdict::Damaged(Key::of(&row.cid), reason),
-        Found::Intact(block) => {
+/// `data` has the reason if the block could not be read.
+fn verdict(row: &Row, data: Result<Bytes, String>, new_checksums: &checksums::Queue) -> Verdict {
+    match data.and_then(|data| Verified::check(row.cid, data).map_err(|error| error.to_string())) {
+        Err(reason) => Verdict::Damaged(Suspect { key: Key::of(&row.cid), place: row.home.place(), reason }),
+        Ok(block) => {
             checksums::correct(new_checksums, &block, row.checksum);
-            let has_function = row.small.as_ref().is_none_or(|(function, _)| *function == function_number(&row.cid));
+            let has_function = row.function.is_none_or(|function| function == function_number(&row.cid));
             let is_described = has_function && row.size == Some(block.data().len() as u64) && !row.is_marked;
             if is_described { Verdict::Intact } else { Verdict::Misdescribed(block) }
         }
-    })
+    }
 }

@@ -133,7 +133,7 @@ impl Shared {
 
     /// The size that the cache may have now.
     pub(super) fn room_for_cache(&self) -> u64 {
-        // Small blocks are written twice: to the WAL, and to the database.
+        // The blocks need space for their rows and their padding too.
         let queued = 2 * self.queued_bytes();
         let usage = self.usage();
         usage.free_bytes().saturating_sub(usage.headroom() + queued).min(self.options.cache_bytes)

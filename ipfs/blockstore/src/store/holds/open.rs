@@ -145,6 +145,8 @@ impl Store {
         if roots.is_empty() {
             return Ok(());
         }
+        // A failed write may have left some of the blocks outside of the index.
+        self.index_packs(None).await?;
         let sparing = self.open_hold();
         self.hold_nodes(&sparing, spared.iter().flat_map(|(root, mode)| Node::roots(root, *mode)).collect()).await?;
         let purging = self.open_hold();

@@ -127,6 +127,7 @@ async fn the_repair_of_a_lost_row_harms_no_other_block() {
     let store = open(&folder).await;
     let blocks = [leaf(0, 10), leaf(1, 10)];
     pin(&store, &blocks[..1]).await;
+    make_old(&store, &blocks[..1]).await;
     sqlx::query("DELETE FROM small").execute(&store.shared.database.writer).await.unwrap();
     pin(&store, &blocks[1..]).await;
     pin(&store, &blocks[..1]).await;
@@ -166,7 +167,7 @@ async fn damage_that_cannot_be_recorded_is_still_reported() {
     assert!(store.get(blocks[1].cid()).await.unwrap().is_none());
     assert_eq!(store.damaged_pins().await.unwrap(), None);
     assert!(!store.contains(blocks[1].cid()).await.unwrap());
-    std::fs::write(store.shared.files.path(&Key::of(blocks[1].cid())), blocks[1].data()).unwrap();
+    overwrite(&store, &blocks[1], blocks[1].data()).await;
     assert!(store.contains(blocks[1].cid()).await.unwrap());
 }
 
@@ -177,6 +178,7 @@ async fn a_folder_of_blocks_that_cannot_be_read_is_reported() {
     let store = open(&folder).await;
     let blocks = tree(0, 1);
     pin(&store, &blocks).await;
+    make_old(&store, &blocks).await;
     let file = store.shared.files.path(&Key::of(blocks[1].cid()));
     let broken = file.parent().unwrap();
     std::fs::remove_dir_all(broken).unwrap();

@@ -44,7 +44,7 @@ async fn a_checksum_serves_no_damaged_block_and_proves_no_copy() {
     let wrong = leaf(3, LARGE).into_data();
     let key = Key::of(forged.cid());
     for block in [&flipped, &forged] {
-        fs::write(store.shared.files.path(&Key::of(block.cid())), &wrong).unwrap();
+        overwrite(&store, block, &wrong).await;
     }
     let forge = sqlx::query("UPDATE blocks SET checksum = ? WHERE hash = ?").bind(key.checksum(&wrong).to_vec());
     forge.bind(key.as_bytes()).execute(&store.shared.database.writer).await.unwrap();

@@ -10,7 +10,8 @@ mod rebuild;
 mod uploads;
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,9 +21,11 @@ use pinfold_base::worker::Worker;
 use pinfold_base::{Cid, PinMode};
 use tempfile::TempDir;
 
-use super::{Cutoff, Hold, OpenHold, Options, Rescued, Stage, Store};
-use crate::key::Key;
-use crate::{MAX_SMALL_BYTES, Release};
+use super::{Cutoff, Hold, OpenHold, Options, Rescued, Stage, Store, homes};
+use crate::key::{Key, function_number};
+use crate::packs::record::header_bytes;
+use crate::packs::{PACKS, Place};
+use crate::{MAX_SMALL_BYTES, Release, places};
 
 const LARGE: usize = MAX_SMALL_BYTES + 1;
 
@@ -46,6 +49,13 @@ fn block(codec: u64, data: Vec<u8>) -> Verified {
 
 fn leaf(number: u32, size: usize) -> Verified {
     block(codec::RAW, number.to_be_bytes().into_iter().cycle().take(size).collect())
+}
+
+/// No other block has a piece of its data.
+fn unique(number: u64, size: usize) -> Verified {
+    let mut data = vec![0; size];
+    blake3::Hasher::new().update(&number.to_be_bytes()).finalize_xof().fill(&mut data);
+    block(codec::RAW, data)
 }
 
 fn parent<'a>(number: u32, children: impl IntoIterator<Item = &'a Verified>) -> Verified {
@@ -96,8 +106,74 @@ async fn adopt(store: &Store) {
     store.adopt(&mut Worker::in_steps("conversion", "block").begin().await).await.unwrap();
 }
 
+async fn tidy(store: &Store) {
+    store.tidy_packs(&mut Worker::in_steps("compaction", "block").begin().await).await.unwrap();
+}
+
+/// Returns the number of damaged blocks.
+async fn scrub(store: &Store) -> u64 {
+    let mut position = 0;
+    let mut damaged = 0;
+    while let Some(step) = store.scrub_after(position).await.unwrap() {
+        position = step.position;
+        damaged += step.damaged;
+    }
+    damaged
+}
+
+async fn place_of(store: &Store, block: &Verified) -> Option<Place> {
+    let mut connection = store.shared.database.readers.acquire().await.unwrap();
+    homes::places_of(&mut connection, [Key::of(block.cid())].iter()).await.unwrap()[0]
+}
+
+fn pack_files(folder: &Path) -> Vec<PathBuf> {
+    fs::read_dir(folder.join(PACKS)).into_iter().flatten().map(|entry| entry.unwrap().path()).collect()
+}
+
+/// Whether a pack has a piece of the block from its start, its middle or its end.
+fn has_bytes(folder: &Path, block: &Verified) -> bool {
+    let data = block.data();
+    let length = data.len().min(32);
+    let pieces = [0, (data.len() - length) / 2, data.len() - length].map(|start| &data[start..start + length]);
+    let has_piece = |pack: Vec<u8>| pieces.iter().any(|piece| memchr::memmem::find(&pack, piece).is_some());
+    pack_files(folder).into_iter().filter_map(|path| fs::read(path).ok()).any(has_piece)
+}
+
+/// Moves blocks to where format 3 had them: a row, or a file.
+async fn make_old(store: &Store, blocks: &[Verified]) {
+    for block in blocks {
+        let key = Key::of(block.cid());
+        let Some(place) = place_of(store, block).await else { continue };
+        let mut writing = store.shared.begin().await.unwrap();
+        let mut row = None;
+        if block.data().len() > MAX_SMALL_BYTES {
+            let path = store.shared.files.path(&key);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, block.data()).unwrap();
+        } else {
+            let insert = sqlx::query("INSERT INTO small VALUES (NULL, ?, ?)").bind(function_number(block.cid()));
+            row = Some(insert.bind(&block.data()[..]).execute(&mut *writing).await.unwrap().last_insert_rowid());
+        }
+        let update = sqlx::query("UPDATE blocks SET size = size, place = NULL, small = ? WHERE hash = ?");
+        update.bind(row).bind(key.as_bytes()).execute(&mut *writing).await.unwrap();
+        places::doom(&mut writing, &[place]).await.unwrap();
+        writing.commit().await.unwrap();
+    }
+    tidy(store).await;
+}
+
+/// Replaces the data of a block in its pack.
+async fn overwrite(store: &Store, block: &Verified, data: &[u8]) {
+    let place = place_of(store, block).await.unwrap();
+    let file = fs::File::options().write(true).open(store.shared.packs.path(place.pack).unwrap()).unwrap();
+    file.write_all_at(data, place.offset + header_bytes(&Key::of(block.cid()))).unwrap();
+}
+
 /// Changes the data of a block behind the back of the store, or deletes it.
 async fn damage(store: &Store, block: &Verified, is_deleted: bool) {
+    if place_of(store, block).await.is_some() {
+        return overwrite(store, block, &vec![0xdd; if is_deleted { block.data().len() } else { 1 }]).await;
+    }
     let key = Key::of(block.cid());
     let path = store.shared.files.path(&key);
     let statement = match (block.data().len() > MAX_SMALL_BYTES, is_deleted) {
@@ -123,7 +199,9 @@ async fn crash_image(store: &Store) -> TempDir {
             }
         }
     }
-    let (image, _writing) = (tempfile::tempdir().unwrap(), store.shared.begin().await.unwrap());
+    let image = tempfile::tempdir().unwrap();
+    let _placing = store.shared.placing().await;
+    let _writing = store.shared.begin().await.unwrap();
     copy(&store.shared.options.folder, image.path());
     image
 }

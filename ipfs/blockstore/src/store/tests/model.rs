@@ -21,6 +21,8 @@ enum Step {
     Damage { block: usize, is_deleted: bool },
     Read(usize),
     Scrub,
+    Compact,
+    MakeOld(usize),
     Crash,
 }
 
@@ -36,6 +38,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (block(), any::<bool>()).prop_map(|(block, is_deleted)| Step::Damage { block, is_deleted }),
         2 => block().prop_map(Step::Read),
         1 => Just(Step::Scrub),
+        1 => Just(Step::Compact),
+        1 => block().prop_map(Step::MakeOld),
         1 => Just(Step::Crash),
     ]
 }
@@ -86,15 +90,18 @@ impl Model {
         self.blocks[at].cid()
     }
 
-    async fn compare(&self, store: &Store) {
+    async fn compare(&mut self, store: &Store) {
         store.release_dropped().await.unwrap();
         store.settle().await.unwrap();
         let usage = store.usage();
         let expected = (self.stored.len() as u64, self.bytes(&self.stored), self.bytes(&self.garbage()));
         assert_eq!((usage.blocks, usage.bytes, usage.garbage_bytes), expected);
-        let usable = &self.stored - &self.reported;
         let cids: Vec<Cid> = self.blocks.iter().map(|block| *block.cid()).collect();
-        for (at, presence) in store.presence(&cids).await.unwrap().into_iter().enumerate() {
+        let presences = store.presence(&cids).await.unwrap();
+        // Erasing reads the neighbours of a record, and may find their damage.
+        self.reported.extend(self.damaged.iter().filter(|at| presences[**at] == Presence::Damaged));
+        let usable = &self.stored - &self.reported;
+        for (at, presence) in presences.into_iter().enumerate() {
             assert_eq!(presence == Presence::Absent, !self.stored.contains(&at), "block {at}");
             assert_eq!(presence == Presence::Damaged, self.reported.contains(&at), "block {at}");
             assert!(presence != Presence::Whole || self.below(at, PinMode::Recursive).is_subset(&usable), "block {at}");
@@ -169,12 +176,17 @@ async fn run(mut model: Model, steps: Vec<Step>) {
             Step::Damage { .. } => {}
             Step::Read(block) => model.read(&store, block).await,
             Step::Scrub => {
-                let mut position = 0;
-                while let Some(scrubbed) = store.scrub_after(position).await.unwrap() {
-                    position = scrubbed.position;
-                }
+                scrub(&store).await;
                 model.reported.clone_from(&model.damaged);
             }
+            Step::Compact => {
+                store.shared.placing().await.finish_pack().await;
+                tidy(&store).await;
+            }
+            Step::MakeOld(block) if !model.damaged.contains(&block) => {
+                make_old(&store, &model.blocks[block..=block]).await
+            }
+            Step::MakeOld(_) => {}
             Step::Crash => {
                 folders.push(crash_image(&store).await);
                 store.close().await;
@@ -194,7 +206,10 @@ async fn run(mut model: Model, steps: Vec<Step>) {
         store.pin_removed(model.cid(*root)).await.unwrap();
     }
     collect(&store, Cutoff::Age(0)).await;
-    let rows = "SELECT (SELECT count(*) FROM blocks), (SELECT count(*) FROM nodes), (SELECT count(*) FROM links), (SELECT count(*) FROM small)";
+    tidy(&store).await;
+    assert_eq!(pack_files(folders.last().unwrap().path()), Vec::<PathBuf>::new());
+    let rows = "SELECT (SELECT count(*) FROM blocks), (SELECT count(*) FROM nodes), (SELECT count(*) FROM links), (SELECT count(*) FROM small)
+        + (SELECT count(*) FROM records) + (SELECT count(*) FROM doomed) + (SELECT count(*) FROM packs)";
     let rows: (i64, i64, i64, i64) = sqlx::query_as(rows).fetch_one(&store.shared.database.readers).await.unwrap();
     assert_eq!(rows, (0, 0, 0, 0));
     assert!(model.blocks.iter().all(|block| !store.shared.files.path(&Key::of(block.cid())).exists()));

@@ -1,16 +1,25 @@
 //! Stores whose index is lost or damaged. `ipfs-connector/tests/node/sweep/` tries every sector.
 
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 
 use super::*;
 use crate::store::Reader;
 
-/// Returns how many of 501 blocks are left after the database has been harmed. 50 of them are files.
-async fn survivors(harm: impl FnOnce(&Path)) -> usize {
+#[derive(PartialEq)]
+enum Format {
+    Packs,
+    RowsAndFiles,
+}
+
+/// Returns how many of 501 blocks are left after the database has been harmed. 50 of them are large.
+async fn survivors(format: Format, harm: impl FnOnce(&Path)) -> usize {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder).await;
     let blocks = tree(0, 500);
     pin(&store, &blocks).await;
+    if format == Format::RowsAndFiles {
+        make_old(&store, &blocks).await;
+    }
     store.close().await;
     harm(&folder.path().join("store.db"));
 
@@ -35,14 +44,15 @@ async fn survivors(harm: impl FnOnce(&Path)) -> usize {
 }
 
 #[tokio::test]
-async fn a_lost_index_leaves_the_large_blocks() {
-    assert_eq!(survivors(|file| fs::remove_file(file).unwrap()).await, 50);
+async fn a_lost_index_costs_only_the_small_blocks_of_earlier_formats() {
+    assert_eq!(survivors(Format::Packs, |file| fs::remove_file(file).unwrap()).await, 501);
+    assert_eq!(survivors(Format::RowsAndFiles, |file| fs::remove_file(file).unwrap()).await, 50);
 }
 
 // guarantees: I12
 #[tokio::test]
 async fn a_damaged_page_of_the_index_costs_only_the_blocks_on_it() {
-    let left = survivors(|path| {
+    let left = survivors(Format::RowsAndFiles, |path| {
         let at = fs::read(path).unwrap().windows(1000).position(|window| window == leaf(251, 1000).data()).unwrap();
         let file = fs::File::options().write(true).open(path).unwrap();
         file.write_all_at(&[0xff; 512], (at - at % (16 * 1024)) as u64).unwrap();
@@ -52,8 +62,9 @@ async fn a_damaged_page_of_the_index_costs_only_the_blocks_on_it() {
 
 #[tokio::test]
 async fn an_index_that_cannot_be_opened_costs_no_block() {
-    let left =
-        survivors(|path| fs::File::options().write(true).open(path).unwrap().write_all_at(&[0xff; 16], 0).unwrap());
+    let left = survivors(Format::RowsAndFiles, |path| {
+        fs::File::options().write(true).open(path).unwrap().write_all_at(&[0xff; 16], 0).unwrap()
+    });
     assert_eq!(left.await, 501);
 }
 
@@ -64,8 +75,13 @@ fn condemn(folder: &TempDir) {
 
 fn used_bytes(folder: &TempDir) -> u64 {
     let files = fs::read_dir(folder.path()).unwrap().flatten();
-    let databases = files.filter(|file| file.file_name().to_string_lossy().contains(".db"));
-    databases.filter_map(|file| file.metadata().ok()).map(|file| file.blocks() * 512).sum()
+    let databases =
+        files.map(|file| file.path()).filter(|path| path.file_name().unwrap().to_string_lossy().contains(".db"));
+    databases
+        .chain(pack_files(folder.path()))
+        .filter_map(|path| path.metadata().ok())
+        .map(|file| file.blocks() * 512)
+        .sum()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -74,6 +90,7 @@ async fn a_rebuild_serves_all_blocks_meanwhile_and_needs_little_space() {
     let store = open(&folder).await;
     let blocks: Vec<_> = (0..400).map(|number| leaf(number, 50_000)).collect();
     store.enqueue(blocks.clone(), None).await.unwrap().on_disk().await.unwrap();
+    make_old(&store, &blocks[..205]).await;
     store.close().await;
     let before = used_bytes(&folder);
     condemn(&folder);
@@ -100,6 +117,7 @@ async fn a_rebuild_finds_the_blocks_that_were_only_in_the_wal() {
     let store = open(&folder).await;
     let blocks = tree(0, 50);
     pin(&store, &blocks).await;
+    make_old(&store, &blocks[2..3]).await;
     let image = crash_image(&store).await;
     assert!(!fs::read(image.path().join("store.db")).unwrap().windows(1000).any(|data| data == blocks[2].data()));
     condemn(&image);
@@ -110,28 +128,67 @@ async fn a_rebuild_finds_the_blocks_that_were_only_in_the_wal() {
 }
 
 #[tokio::test]
-async fn a_row_that_names_the_data_of_another_block_makes_nothing_overwrite_or_delete_it() {
-    for is_repaired in [true, false] {
+async fn a_wrong_value_in_the_index_makes_nothing_overwrite_or_delete_another_block() {
+    for (format, harm) in [
+        (Format::RowsAndFiles, "UPDATE blocks SET small = 1 WHERE small = 2"),
+        (Format::Packs, "UPDATE blocks SET place = (SELECT min(place) FROM records)"),
+        (Format::Packs, "DELETE FROM records WHERE block = 1"),
+        (Format::Packs, "UPDATE records SET length = 100 WHERE block = 1"),
+        (Format::Packs, "UPDATE records SET place = place + 100000 WHERE block = 1"),
+        (Format::Packs, "INSERT INTO doomed SELECT min(place) + 7, 1 << 40 FROM records"),
+    ] {
+        for is_repaired in [true, false] {
+            let folder = tempfile::tempdir().unwrap();
+            let store = open(&folder).await;
+            let blocks = [leaf(0, 5000), leaf(1, 5000)];
+            store.pin_started(blocks[0].cid(), PinMode::Recursive).await.unwrap();
+            store.enqueue(blocks.to_vec(), None).await.unwrap().on_disk().await.unwrap();
+            if format == Format::RowsAndFiles {
+                make_old(&store, &blocks).await;
+            }
+            sqlx::query(harm).execute(&store.shared.database.writer).await.unwrap();
+
+            // Each may notice the damage, and fail.
+            if is_repaired {
+                let _ = store.enqueue(blocks[1..].to_vec(), None).await.unwrap().on_disk().await;
+            } else {
+                let _ = store.collect(Cutoff::Age(0), Rescued::Expire, u32::MAX, u64::MAX).await;
+            }
+            let _ = store.erase_removed().await;
+            store.close().await;
+            let store = open(&folder).await;
+            adopt(&store).await;
+            assert_eq!(count_intact(&store, &blocks[..1]).await, 1, "{harm}; repaired: {is_repaired}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_rebuild_takes_the_intact_one_of_two_records_and_no_erased_one() {
+    for damaged_twin in [0, 1] {
         let folder = tempfile::tempdir().unwrap();
         let store = open(&folder).await;
-        let blocks = [leaf(0, 100), leaf(1, 100)];
-        pin(&store, &blocks[..1]).await;
-        store.enqueue(blocks[1..].to_vec(), None).await.unwrap().on_disk().await.unwrap();
-        sqlx::query("UPDATE blocks SET small = 1 WHERE small = 2")
-            .execute(&store.shared.database.writer)
-            .await
-            .unwrap();
-
-        // Either may notice the damage, and fail.
-        if is_repaired {
-            let _ = store.enqueue(blocks[1..].to_vec(), None).await.unwrap().on_disk().await;
-        } else {
-            let _ = store.collect(Cutoff::Age(0), Rescued::Expire, u32::MAX, u64::MAX).await;
+        let (twice, erased) = ([unique(1, 3000)], [unique(2, LARGE)]);
+        pin(&store, &twice).await;
+        store.enqueue(erased.to_vec(), None).await.unwrap().on_disk().await.unwrap();
+        store.shared.placing().await.finish_pack().await;
+        assert_eq!(collect(&store, Cutoff::Age(0)).await, 1);
+        // The first record stays, because nothing erases it in time.
+        damage(&store, &twice[0], false).await;
+        let first = place_of(&store, &twice[0]).await.unwrap();
+        pin(&store, &twice).await;
+        if damaged_twin == 1 {
+            damage(&store, &twice[0], false).await;
+            let file = fs::File::options().write(true).open(store.shared.packs.path(first.pack).unwrap()).unwrap();
+            file.write_all_at(twice[0].data(), first.offset + header_bytes(&Key::of(twice[0].cid()))).unwrap();
         }
         store.close().await;
+        fs::remove_file(folder.path().join("store.db")).unwrap();
+
         let store = open(&folder).await;
         adopt(&store).await;
-        assert_eq!(count_intact(&store, &blocks).await, 2, "repaired: {is_repaired}");
+        tidy(&store).await;
+        assert_eq!((count_intact(&store, &twice).await, store.usage().blocks, scrub(&store).await), (1, 1, 0));
     }
 }
 
@@ -164,7 +221,7 @@ async fn strangers_get_rescued_blocks_only_when_a_pin_needs_them() {
     pin(&store, &blocks).await;
     store.pin_removed(&cids[0]).await.unwrap();
     store.close().await;
-    fs::remove_file(folder.path().join("store.db")).unwrap();
+    condemn(&folder);
 
     let store = open(&folder).await;
     let is_served = async |reader| store.get_run(&cids, reader).await.unwrap()[0].is_some();

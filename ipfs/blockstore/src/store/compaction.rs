@@ -1,0 +1,111 @@
+//! Frees the space of sparse packs: those on a file system without holes, and those with much padding. The blocks at the
+//! end of a pack move first, and the file shrinks after each step, so compaction needs hardly any free space.
+
+use pinfold_base::worker::Run;
+
+use super::erasing::MOVED_RECORDS;
+use super::{Shared, Store, to_the_end};
+use crate::Result;
+use crate::packs::{Pack, Place, page_down};
+use crate::places::{self, PackState};
+
+/// A pack is sparse if its waste exceeds the length of its records divided by this number, plus one of these lengths.
+/// The open pack has prepared zeros.
+const WASTE_DIVISOR: u64 = 6;
+const ALLOWED_WASTE_BYTES: u64 = 64 * 1024;
+const ALLOWED_WASTE_BYTES_WHILE_OPEN: u64 = 4 * 1024 * 1024;
+
+impl Store {
+    /// Waits until [`tidy_packs`](Store::tidy_packs) may have work. Only one task may wait.
+    pub async fn wait_until_untidy(&self) {
+        self.shared.untidy.notified().await;
+    }
+
+    /// Closes the packs that take no more records, erases what has been removed, and compacts sparse packs.
+    pub async fn tidy_packs(&self, run: &mut Run) -> Result<()> {
+        if self.is_rebuilding() || self.shared.options.is_read_only {
+            return Ok(());
+        }
+        let _turn = self.shared.tidying.lock().await;
+        self.erase_removed().await?;
+        self.finish_sparse_pack().await?;
+        self.index_packs(None).await?;
+        self.erase_removed().await?;
+
+        let work =
+            async { places::packs_in(&mut *self.shared.database.readers.acquire().await?, PackState::Changed).await };
+        for pack in self.shared.run("list packs", work).await? {
+            while let Some(moved) = self.compact_some(pack).await? {
+                run.step(moved).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn finish_sparse_pack(&self) -> Result<()> {
+        let store = self.clone();
+        to_the_end(async move {
+            let mut placing = store.shared.placing().await;
+            if let Some(pack) = placing.open_id()
+                && store.is_sparse(pack, ALLOWED_WASTE_BYTES_WHILE_OPEN).await?
+            {
+                placing.finish_pack().await;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn is_sparse(&self, pack: u32, allowed_bytes: u64) -> Result<bool> {
+        let work = async {
+            let live_bytes = places::live_bytes(&mut *self.shared.database.readers.acquire().await?, pack).await?;
+            let used_bytes = self.shared.in_thread(move |shared| measure(shared, pack, Pack::used_bytes)).await?;
+            Ok(live_bytes == 0 || used_bytes.saturating_sub(live_bytes) > live_bytes / WASTE_DIVISOR + allowed_bytes)
+        };
+        self.shared.run("measure a pack", work).await
+    }
+
+    /// Returns the number of moved blocks, or `None` if nothing more can be done for this pack.
+    async fn compact_some(&self, pack: u32) -> Result<Option<u64>> {
+        let shared = &self.shared;
+        if !self.is_sparse(pack, ALLOWED_WASTE_BYTES).await? {
+            return self.note_examined(pack).await.map(|()| None);
+        }
+        let length = async || {
+            shared.run("measure a pack", shared.in_thread(move |shared| measure(shared, pack, Pack::length))).await
+        };
+        let before = length().await?;
+        let work = async {
+            places::last_records(&mut *shared.database.readers.acquire().await?, pack, MOVED_RECORDS as u32 + 1).await
+        };
+        let last = shared.run("look up a pack", work).await?;
+        let moving = shared.movable(&last);
+        let start = if moving == last.len() { 0 } else { page_down(last[moving - 1].place.offset) };
+
+        let erased = self.erase(pack, Vec::from_iter(Some(start..Place::MAX_OFFSET))).await?;
+        let after = length().await?;
+        if start == 0 && erased.in_the_way == 0 {
+            let remove = async {
+                shared.in_thread(move |shared| shared.packs.remove(pack)).await?;
+                sqlx::query("DELETE FROM packs WHERE id = ?").bind(pack).execute(&shared.database.writer).await
+            };
+            shared.run("remove a pack", remove).await?;
+            return Ok(None);
+        }
+        if after >= before {
+            return self.note_examined(pack).await.map(|()| None);
+        }
+        Ok(Some(erased.moved))
+    }
+
+    async fn note_examined(&self, pack: u32) -> Result<()> {
+        let update = sqlx::query("UPDATE packs SET state = 2 WHERE id = ? AND state = 1").bind(pack);
+        self.shared.run("write the index", update.execute(&self.shared.database.writer)).await?;
+        Ok(())
+    }
+}
+
+/// A pack that has vanished has the size 0.
+fn measure(shared: &Shared, pack: u32, size: impl Fn(&Pack) -> std::io::Result<u64>) -> std::io::Result<u64> {
+    shared.packs.for_reading(pack)?.as_ref().map_or(Ok(0), size)
+}

@@ -1,0 +1,235 @@
+//! Brings the records into the index that it lacks: those at the end of a pack after a crash or a failed write, and all
+//! of them in a rebuild. Their blocks are garbage until a pin needs them, and are hashed before they count.
+
+use std::collections::{BTreeMap, HashSet};
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use pinfold_base::worker::Run;
+use serde_json::json;
+
+use super::{Shared, Store};
+use crate::files::{Found, MAX_SMALL_BYTES, is_shortage, is_unreadable};
+use crate::graph::RESCUED_AT;
+use crate::key::Key;
+use crate::lookup::{block_id, block_ids};
+use crate::packs::record::Entry;
+use crate::packs::{Pack, Place, page_up};
+use crate::places::{self, PackState, Record};
+use crate::{Result, StoreError};
+
+/// Number of records in one transaction.
+const AT_ONCE: usize = 2048;
+
+/// Which part of a pack is read, and how.
+#[derive(Clone, Copy, Debug)]
+enum Part {
+    /// The records from this offset on were never acknowledged, or their transactions are lost. They may be torn.
+    Tail(u64),
+    /// The index has been lost. Only the headers are read, and nothing is given up.
+    All,
+}
+
+#[derive(Default)]
+struct Contents {
+    blocks: Vec<Entry>,
+    /// What must be erased.
+    waste: Vec<Range<u64>>,
+    has_unreadable: bool,
+}
+
+impl Store {
+    /// Indexes and closes all packs that take no more records.
+    pub(super) async fn index_packs(&self, mut run: Option<&mut Run>) -> Result<()> {
+        let _turn = self.shared.indexing.lock().await;
+        let is_rebuilding = self.is_rebuilding();
+        for (pack, indexed) in self.shared.run("list packs", self.unclosed_packs()).await? {
+            let part = match indexed {
+                None if is_rebuilding => Part::All,
+                None => Part::Tail(0),
+                Some(offset) => Part::Tail(offset),
+            };
+            self.index_pack(pack, part, run.as_deref_mut()).await?;
+        }
+        self.shared.has_unindexed_packs.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Reads the packs again that had unreadable parts, because the disk may have recovered.
+    pub(super) async fn index_unreadable_packs(&self, packs: &[u32], run: &mut Run) -> Result<()> {
+        let _turn = self.shared.indexing.lock().await;
+        for pack in packs {
+            self.index_pack(*pack, Part::All, Some(run)).await?;
+        }
+        Ok(())
+    }
+
+    /// Each pack comes with the offset up to which it is indexed, if it has a row.
+    async fn unclosed_packs(&self) -> sqlx::Result<BTreeMap<u32, Option<u64>>> {
+        let placing = self.shared.placing().await;
+        let mut packs: BTreeMap<u32, Option<u64>> = self.shared.packs.ids().into_iter().map(|id| (id, None)).collect();
+        let query = sqlx::query_as("SELECT id, indexed, state FROM packs");
+        let rows: Vec<(u32, u64, u8)> = query.fetch_all(&self.shared.database.writer).await?;
+        for (id, indexed, state) in rows {
+            if state == 0 {
+                packs.insert(id, Some(indexed));
+            } else {
+                packs.remove(&id);
+            }
+        }
+        packs.retain(|id, _| Some(*id) != placing.open_id());
+        Ok(packs)
+    }
+
+    async fn index_pack(&self, pack: u32, part: Part, mut run: Option<&mut Run>) -> Result<()> {
+        let reading = self.shared.in_thread(move |shared| match read_contents(shared, pack, part) {
+            Err(error) if is_unreadable(&error) => Ok(Contents { has_unreadable: true, ..Contents::default() }),
+            read => read,
+        });
+        let mut contents = self.shared.run("read a pack", reading).await?;
+        for entries in contents.blocks.chunks(AT_ONCE) {
+            for twin in self.shared.run("index a pack", self.add_rows(pack, entries, part)).await? {
+                if self.is_spare(pack, &twin).await? {
+                    contents.waste.push(twin.offset..twin.end());
+                } else {
+                    contents.has_unreadable = true;
+                }
+            }
+            if let Some(run) = &mut run {
+                run.step(entries.len() as u64).await;
+            }
+        }
+
+        let close = async {
+            let mut writing = self.shared.begin().await?;
+            places::doom_ranges(&mut writing, pack, &contents.waste).await?;
+            let state = if contents.has_unreadable { PackState::Unreadable } else { PackState::Changed };
+            places::set_state(&mut writing, pack, state).await?;
+            writing.commit().await
+        };
+        self.shared.run("close a pack", close).await
+    }
+
+    /// Returns the entries whose blocks the store has elsewhere.
+    async fn add_rows(&self, pack: u32, entries: &[Entry], part: Part) -> sqlx::Result<Vec<Entry>> {
+        let place_of = |entry: &Entry| Place { pack, offset: entry.offset };
+        let _placing = self.shared.placing().await;
+        let mut writing = self.shared.begin().await?;
+        let query = concat!(
+            "SELECT b.size IS NOT NULL, EXISTS (SELECT 1 FROM records WHERE place = j.value ->> 1)
+                OR EXISTS (SELECT 1 FROM doomed WHERE place = j.value ->> 1)
+            FROM json_each(?) j LEFT JOIN blocks b ON b.id = ",
+            block_id!("j.value ->> 0"),
+            " ORDER BY j.key"
+        );
+        let asked: Vec<_> =
+            entries.iter().map(|entry| (entry.header.key.for_lookup(), place_of(entry).number())).collect();
+        let found: Vec<(bool, bool)> =
+            sqlx::query_as(query).bind(json!(asked).to_string()).fetch_all(&mut *writing).await?;
+
+        let mut new = Vec::new();
+        let mut twins = Vec::new();
+        let mut seen = HashSet::new();
+        for (entry, (is_stored, is_known)) in entries.iter().zip(found) {
+            if is_known {
+                continue;
+            }
+            if !is_stored && seen.insert(&entry.header.key) {
+                new.push(entry);
+            } else {
+                twins.push(entry.clone());
+            }
+        }
+
+        let keys: Vec<&Key> = new.iter().map(|entry| &entry.header.key).collect();
+        let ids = block_ids(&mut writing, &keys).await?;
+        self.shared.merging.advance(&mut writing, ids.len() as u64, self.shared.usage().blocks).await?;
+        let mut records = Vec::new();
+        let mut rows = Vec::new();
+        for (entry, block) in new.into_iter().zip(ids) {
+            let header = &entry.header;
+            let checksum = (header.data_bytes as usize > MAX_SMALL_BYTES).then(|| hex::encode(header.checksum));
+            rows.push(json!([block, header.data_bytes, place_of(entry).number(), checksum]));
+            records.push(Record { place: place_of(entry), length: header.record_bytes(), block });
+        }
+        // Strangers get neither rescued blocks nor removed ones.
+        let (released_at, is_removed) = match part {
+            Part::Tail(_) if !self.is_rebuilding() => (self.shared.clock.stamp(&mut writing).await?, true),
+            Part::Tail(_) | Part::All => (RESCUED_AT, false),
+        };
+        let update = "UPDATE blocks SET size = j.value ->> 1, place = j.value ->> 2, checksum = unhex(j.value ->> 3),
+                damaged = 0, released_at = iif(holds, 0, ?2), removed = holds = 0 AND ?3
+            FROM json_each(?1) j WHERE blocks.id = j.value ->> 0";
+        sqlx::query(update)
+            .bind(json!(rows).to_string())
+            .bind(released_at)
+            .bind(is_removed)
+            .execute(&mut *writing)
+            .await?;
+        places::add(&mut writing, &records, None).await?;
+        self.shared.commit(writing).await?;
+        Ok(twins)
+    }
+
+    /// Whether a second record of a block can go, because the store has an intact copy, or has just got one from it.
+    async fn is_spare(&self, pack: u32, twin: &Entry) -> Result<bool> {
+        let Some(cid) = twin.header.key.to_cid() else { return Ok(false) };
+        if self.get(&cid).await?.is_some() {
+            return Ok(true);
+        }
+        let twin = twin.clone();
+        let reading = self.shared.in_thread(move |shared| {
+            let data = shared.packs.for_reading(pack)?.map_or(Ok(None), |file| read_data(&file, &twin));
+            Found::of(&cid, data, None)
+        });
+        let Found::Intact(block) = self.shared.run("read a block", reading).await? else { return Ok(false) };
+        match self.confirm(vec![block]).await?.on_disk().await {
+            Err(StoreError::DiskFull(_)) => Ok(false),
+            stored => stored.map(|()| true),
+        }
+    }
+}
+
+fn read_data(file: &Pack, entry: &Entry) -> io::Result<Option<Vec<u8>>> {
+    file.read(entry.offset, &entry.header.key, entry.header.data_bytes.into())
+}
+
+fn read_contents(shared: &Shared, pack: u32, part: Part) -> io::Result<Contents> {
+    let Some(file) = shared.packs.for_reading(pack)? else { return Ok(Contents::default()) };
+    let start = match part {
+        Part::Tail(start) => start,
+        Part::All => 0,
+    };
+    // The index never names bytes that are not on disk.
+    file.forget_unwritten(start)?;
+    if let Part::All = part
+        && let Some(blocks) = file.table()?
+    {
+        return Ok(Contents { blocks, ..Contents::default() });
+    }
+
+    let scanned = file.scan(start..Place::MAX_OFFSET)?;
+    let mut contents = Contents { has_unreadable: scanned.has_unreadable, ..Contents::default() };
+    if let Part::All = part {
+        // Junk may be a block whose header is damaged.
+        contents.has_unreadable |= !scanned.junk.is_empty();
+        return Ok(Contents { blocks: scanned.blocks, ..contents });
+    }
+
+    let mut waste = scanned.junk;
+    // The prepared zeros.
+    waste.push(page_up(scanned.end)..file.length()?);
+    for entry in scanned.blocks {
+        match read_data(&file, &entry) {
+            Ok(Some(data)) if entry.header.key.checksum(&data) == entry.header.checksum => contents.blocks.push(entry),
+            Ok(_) => waste.push(entry.offset..entry.end()),
+            Err(error) if is_shortage(&error) => return Err(error),
+            Err(_) => contents.has_unreadable = true,
+        }
+    }
+    if !contents.has_unreadable {
+        contents.waste = places::merged(waste);
+    }
+    Ok(contents)
+}
