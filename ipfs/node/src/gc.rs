@@ -76,10 +76,34 @@ pub async fn collect(inner: &Inner, keeps: Keeps, goal: Goal, events: Events) ->
     if inner.store.usage().disk.is_some_and(|disk| disk.free_bytes < MIN_FREE_BYTES) {
         inner.store.use_reserve();
     }
-    let collected = remove(inner, keeps, goal, &events, &mut run).await;
+    let is_purge = matches!(goal, Goal::Purge { .. });
+    let mut collected = remove(inner, keeps, goal, &events, &mut run).await;
+    if collected.is_ok() {
+        collected = free_space(inner, is_purge).await;
+    }
     inner.store.renew_reserve();
     run.finish(&collected);
     collected
+}
+
+/// Finishes the erasing, also that of an earlier purge that was interrupted.
+async fn free_space(inner: &Inner, is_purge: bool) -> Result<()> {
+    let in_the_way = inner.store.erase_removed().await?.in_the_way;
+    if is_purge && in_the_way > 0 {
+        return Err(NodeError::Other(format!(
+            "embedded node: some removed bytes are still on the disk, beside {in_the_way} damaged blocks; they go when \
+             these blocks are repaired or removed"
+        )));
+    }
+    compact(inner).await
+}
+
+/// Without holes, only compaction frees space. While its worker is paused, the space stays in use.
+async fn compact(inner: &Inner) -> Result<()> {
+    let Ok(mut run) = inner.compacting.try_begin() else { return Ok(()) };
+    let tidied = inner.store.tidy_packs(&mut run).await;
+    run.finish(&tidied);
+    Ok(tidied?)
 }
 
 async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &mut Run) -> Result<()> {
@@ -188,6 +212,9 @@ async fn sweep(inner: &Inner, goal: &Goal, protection: &mut Protection, events: 
             let _ = events.send(Ok(event)).await;
         }
         run.step(removed.len() as u64).await;
+        if matches!(goal, Goal::Due) && store.shortage() > 0 {
+            compact(inner).await?;
+        }
     }
 }
 

@@ -116,6 +116,7 @@ struct Inner {
     replacing: Worker,
     searching: Worker,
     converting: Worker,
+    compacting: Worker,
     scrubbing: Worker,
     scrub_due_at: Arc<AtomicI64>,
     /// Whether the store had to be converted when it was opened.
@@ -188,6 +189,7 @@ impl EmbeddedNode {
             replacing: Worker::in_steps("healing", "damaged block"),
             searching: Worker::in_steps("missing-blocks", "block"),
             converting: Worker::in_steps("conversion", "block"),
+            compacting: Worker::in_steps("compaction", "block"),
             scrubbing: Worker::in_steps("scrub", "block").startable(),
             scrub_due_at: Arc::default(),
             _lock: lock,
@@ -223,6 +225,7 @@ fn start_upkeep(inner: &Arc<Inner>, store: Store) {
     let replacing = inner.replacing.clone();
     let searching = inner.searching.clone();
     let converting = inner.converting.clone();
+    let compacting = inner.compacting.clone();
     let scrubbing = inner.scrubbing.clone();
     let scrub_due_at = inner.scrub_due_at.clone();
     let workers = async move {
@@ -231,6 +234,7 @@ fn start_upkeep(inner: &Arc<Inner>, store: Store) {
             searching.supervise(|| heal::search_missing(node.clone(), searching.clone())),
             converting.supervise(|| upkeep::convert(store.clone(), converting.clone())),
             scrubbing.supervise(|| upkeep::scrub(store.clone(), scrubbing.clone(), scrub_due_at.clone())),
+            compacting.supervise(|| upkeep::compact(store.clone(), compacting.clone())),
             upkeep::keep_time(store.clone()),
         );
     };
@@ -344,8 +348,13 @@ impl EmbeddedNode {
 
     pub fn workers(&self) -> Vec<Worker> {
         let inner = &self.0;
-        let mut workers =
-            vec![inner.collection.clone(), inner.replacing.clone(), inner.searching.clone(), inner.scrubbing.clone()];
+        let mut workers = vec![
+            inner.collection.clone(),
+            inner.compacting.clone(),
+            inner.replacing.clone(),
+            inner.searching.clone(),
+            inner.scrubbing.clone(),
+        ];
         if inner.is_converted {
             workers.push(inner.converting.clone());
         }

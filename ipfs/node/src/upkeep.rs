@@ -1,5 +1,5 @@
-//! The regular work on the store: converting it, scrubbing it, and ending its temporary pins. All of it continues after
-//! a restart.
+//! The regular work on the store: converting it, compacting it, scrubbing it, and ending its temporary pins. All of it
+//! continues after a restart.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -39,6 +39,23 @@ pub async fn convert(store: Store, worker: Worker) {
             Ok(()) => tracing::info!("the index of the embedded node is complete"),
             Err(error) => {
                 tracing::error!(%error, "cannot convert the block store; retrying");
+                worker.sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Erases what repairs and crashes have left in the packs, and compacts the sparse ones.
+pub async fn compact(store: Store, worker: Worker) {
+    loop {
+        let mut run = worker.begin().await;
+        let tidied = store.tidy_packs(&mut run).await;
+        run.finish(&tidied);
+        store.renew_reserve();
+        match tidied {
+            Ok(()) => store.wait_until_untidy().await,
+            Err(error) => {
+                tracing::warn!(%error, "cannot compact the packs; retrying");
                 worker.sleep(RETRY_INTERVAL).await;
             }
         }

@@ -25,8 +25,8 @@ async fn the_workers_of_all_peers_are_listed_paused_and_throttled() {
     settled(&cluster, 0, &cid, 2).await;
     let listed = cluster.ctl_prints(0, &["workers"]).await;
     let rows = |name: &str| listed.lines().filter(|line| line.split_whitespace().nth(1) == Some(name)).count();
-    let names = ["backups", "collection", "healing", "missing-blocks", "state-check", "search-index"];
-    assert_eq!(names.map(rows), [2, 2, 2, 2, 2, 1], "{listed}");
+    let names = ["backups", "collection", "compaction", "healing", "missing-blocks", "state-check", "search-index"];
+    assert_eq!(names.map(rows), [2, 2, 2, 2, 2, 2, 1], "{listed}");
     worker_when(&cluster, "backups", |worker| worker["last_run"]["items"] == 1).await;
 
     let paused = cluster.ctl_prints(1, &["workers", "pause", "collection", "--for", "2h"]).await;
@@ -44,7 +44,7 @@ async fn the_workers_of_all_peers_are_listed_paused_and_throttled() {
     assert!(cluster.ctl_prints(1, &["workers", "--local"]).await.contains("paused"));
 
     for (arguments, message) in [
-        (&["workers", "pause", "heeling"][..], "choose one of backups, collection, healing"),
+        (&["workers", "pause", "heeling"][..], "choose one of backups, collection, compaction, healing"),
         (&["workers", "throttle", "backups", "50"], "pause it instead"),
         (&["workers", "pause", "healing", "--for", "169h"], "at most 168h"),
     ] {
