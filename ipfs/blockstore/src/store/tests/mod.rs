@@ -6,6 +6,7 @@ mod dags;
 mod finding;
 mod holds;
 mod model;
+mod packs;
 mod rebuild;
 mod uploads;
 

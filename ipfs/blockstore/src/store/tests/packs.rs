@@ -1,0 +1,150 @@
+//! Erasing and compaction, on file systems with and without holes.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::*;
+
+async fn open_with(folder: &TempDir, has_holes: bool) -> Store {
+    let store = open(folder).await;
+    store.shared.packs.has_holes.store(has_holes, Ordering::Relaxed);
+    store
+}
+
+/// From a few bytes to more than a cell.
+fn mixed(numbers: std::ops::Range<u64>) -> Vec<Verified> {
+    let sizes = [40, 700, 4096, 9000, 300, 30_000, 262_144, 2000];
+    numbers.map(|number| unique(number, sizes[number as usize % sizes.len()])).collect()
+}
+
+/// Stores blocks side by side, and pins each.
+async fn pin_each(store: &Store, blocks: &[Verified]) {
+    let hold = store.open_hold();
+    put(store, blocks, &hold).await;
+    let mut pinning = tokio::task::JoinSet::new();
+    for cid in blocks.iter().map(|block| *block.cid()) {
+        let store = store.clone();
+        pinning.spawn(async move { assert!(store.try_pin(&cid, PinMode::Recursive).await.unwrap()) });
+    }
+    pinning.join_all().await;
+}
+
+async fn unpin_each(store: &Store, blocks: &[Verified]) {
+    let mut unpinning = tokio::task::JoinSet::new();
+    for cid in blocks.iter().map(|block| *block.cid()) {
+        let store = store.clone();
+        unpinning.spawn(async move { store.pin_removed(&cid).await.unwrap() });
+    }
+    unpinning.join_all().await;
+}
+
+fn each_nth(blocks: Vec<Verified>, nth: usize) -> (Vec<Verified>, Vec<Verified>) {
+    let mut numbers = 0..;
+    blocks.into_iter().partition(|_| numbers.next().unwrap() % nth == 0)
+}
+
+#[tokio::test]
+async fn no_byte_of_a_collected_block_stays_and_its_neighbours_do() {
+    for has_holes in [true, false] {
+        let folder = tempfile::tempdir().unwrap();
+        let store = open_with(&folder, has_holes).await;
+        let mut kept = mixed(0..80);
+        pin_each(&store, &kept).await;
+        // The second round removes blocks that the first has moved.
+        for nth in [3, 2] {
+            let removed;
+            (removed, kept) = each_nth(kept, nth);
+            unpin_each(&store, &removed).await;
+            assert!(removed.iter().all(|block| has_bytes(folder.path(), block)));
+
+            assert_eq!(collect(&store, Cutoff::Age(0)).await, removed.len());
+
+            assert!(removed.iter().all(|block| !has_bytes(folder.path(), block)));
+            assert_eq!((count_intact(&store, &kept).await, scrub(&store).await), (kept.len(), 0));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_block_keeps_its_pages_until_it_is_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = [unique(1, 500), unique(2, 500)];
+    pin_each(&store, &blocks).await;
+    damage(&store, &blocks[0], false).await;
+    unpin_each(&store, &blocks[1..]).await;
+
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 1);
+
+    assert_eq!(store.erase_removed().await.unwrap().in_the_way, 1);
+    assert!(has_bytes(folder.path(), &blocks[0]));
+    pin(&store, &blocks[..1]).await;
+    assert_eq!(store.erase_removed().await.unwrap().in_the_way, 0);
+    assert_eq!((count_intact(&store, &blocks[..1]).await, has_bytes(folder.path(), &blocks[1])), (1, false));
+}
+
+#[tokio::test]
+async fn the_packs_hold_little_more_than_the_content_after_ten_times_as_much_has_come_and_gone() {
+    for has_holes in [true, false] {
+        let folder = tempfile::tempdir().unwrap();
+        let store = open_with(&folder, has_holes).await;
+        let mut kept = Vec::new();
+        for round in 0..10 {
+            let new = mixed(round * 160..(round + 1) * 160);
+            pin_each(&store, &new).await;
+            let (staying, removed) = each_nth(new, 11);
+            kept.extend(staying);
+            unpin_each(&store, &removed).await;
+            collect(&store, Cutoff::Age(0)).await;
+            tidy(&store).await;
+        }
+        // The open pack may waste a few megabytes more.
+        store.shared.placing().await.finish_pack().await;
+        tidy(&store).await;
+        store.close().await;
+
+        let used: u64 = pack_files(folder.path()).iter().map(|path| path.metadata().unwrap().blocks() * 512).sum();
+        assert!(used * 4 <= store.usage().bytes * 5, "{used} bytes for {:?}", store.usage());
+        assert_eq!(count_intact(&open(&folder).await, &kept).await, kept.len());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_block_that_is_being_moved_is_never_missed_or_taken_for_damaged() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks: Vec<Verified> = (0..60).map(|number| unique(number, 200)).collect();
+    pin_each(&store, &blocks).await;
+    let is_done = AtomicBool::new(false);
+
+    let removing = async {
+        for block in &blocks[1..] {
+            store.pin_removed(block.cid()).await.unwrap();
+            assert_eq!(collect(&store, Cutoff::Age(0)).await, 1);
+        }
+        is_done.store(true, Ordering::Relaxed);
+    };
+    let reading = async {
+        while !is_done.load(Ordering::Relaxed) {
+            assert_eq!((count_intact(&store, &blocks[..1]).await, scrub(&store).await), (1, 0));
+        }
+    };
+    tokio::join!(removing, reading);
+
+    assert!(!store.has_damage());
+}
+
+#[tokio::test]
+async fn a_deleted_pack_is_noticed_and_takes_no_more_blocks() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = mixed(0..2);
+    pin(&store, &blocks[..1]).await;
+
+    fs::remove_dir_all(folder.path().join(PACKS)).unwrap();
+
+    pin(&store, &blocks[1..]).await;
+    store.find_missing_after(0).await.unwrap();
+    assert_eq!(store.damaged_pins().await.unwrap().unwrap(), [*blocks[0].cid()]);
+    assert_eq!(count_intact(&store, &blocks[1..]).await, 1);
+}
