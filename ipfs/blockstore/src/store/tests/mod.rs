@@ -7,6 +7,7 @@ mod finding;
 mod holds;
 mod model;
 mod packs;
+mod power_cuts;
 mod rebuild;
 mod uploads;
 
