@@ -224,13 +224,16 @@ impl Tracker for TrackerService {
     }
 }
 
-const OF_OTHER_CLUSTER: &str = "on hold: these pins belong to another cluster, which has used this disk before, and this \
+const OF_OTHER_CLUSTER: &str = "belong to another cluster, which has used this disk before, and this \
     may be their only copy; to bring the disk back to that cluster, use `ctl rejoin`";
 
 async fn list_held(shared: &Shared, replies: &mpsc::Sender<Result<HeldReply, Status>>) {
     let is_foreign = crate::tracker::provenance::has_changed(shared.node.as_ref()).await;
-    let explain = |unpin: HeldUnpin| {
-        if is_foreign { HeldUnpin { why: OF_OTHER_CLUSTER.to_owned(), ..unpin } } else { unpin }
+    let explain = |unpin: HeldUnpin| match (is_foreign, unpin.cause()) {
+        (false, _) => unpin,
+        (true, Cause::Adopted) => HeldUnpin { why: format!("on hold: these pins {OF_OTHER_CLUSTER}"), ..unpin },
+        // An import gives the cluster a new ID too.
+        (true, _) => HeldUnpin { why: format!("{}; the pins may {OF_OTHER_CLUSTER}", unpin.why), ..unpin },
     };
     for (reason, cause) in [(HoldReason::Guarded, Cause::Guard), (HoldReason::Adopted, Cause::Adopted)] {
         let mut after = CidBytes::default();
