@@ -25,7 +25,6 @@ pub mod router;
 pub mod s3_server;
 mod settle;
 pub mod sites;
-pub mod small_disk;
 pub mod sources;
 pub mod starved_index;
 pub mod stored;

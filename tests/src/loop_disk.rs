@@ -8,7 +8,7 @@ use std::process::Command;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::process::run;
-use crate::small_disk::unmount;
+use pinfold_test_support::small_disk::unmount;
 
 /// Number of bytes that [`LoopDisk::fill`] writes to fill the disk. The rest of the space is only allocated, because
 /// this is faster and does not slow down other programs.

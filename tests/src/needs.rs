@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use pinfold_test_support::skip;
 use rustix::process::{Resource, getrlimit};
 
-use crate::small_disk::SmallDisk;
+use pinfold_test_support::small_disk::SmallDisk;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {

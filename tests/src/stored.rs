@@ -149,7 +149,7 @@ fn large_blocks(folder: &Path) -> Vec<Location> {
 }
 
 /// Ignores errors, because the peer may remove files at any time.
-fn files_below(folder: &Path) -> Vec<PathBuf> {
+pub fn files_below(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }

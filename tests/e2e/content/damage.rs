@@ -7,11 +7,11 @@ use ctl::local::cluster::Ipfs;
 use pinfold_common::formats::json::AddedJson;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{Part, Request};
+use pinfold_test_support::small_disk::SmallDisk;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
-use pinfold_tests::small_disk::SmallDisk;
 use pinfold_tests::stored::{self, AS_PIECES, Damage};
 use serde_json::json;
 
@@ -235,7 +235,8 @@ async fn a_disk_without_inodes_is_reported_and_its_damaged_copy_is_replaced() {
     let cid = upload(&cluster, 0, &format!("user-allocations={}", ids.join(",")), &pieces).await;
     settled(&cluster, 0, &cid, 2).await;
 
-    // The repair needs a new pack.
+    // The repair needs a new pack. Open files keep their inodes, so the node cannot free one for it.
+    let _open: Vec<_> = stored::files_below(disk.folder()).into_iter().map(std::fs::File::open).collect();
     stored::delete_packs(cluster.peer(0));
     while tempfile::NamedTempFile::new_in(disk.folder()).is_ok_and(|file| file.keep().is_ok()) {}
     reports(&cluster.peer(0).folder, "alert", "inodes").await;
