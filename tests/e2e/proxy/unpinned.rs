@@ -114,7 +114,8 @@ async fn the_last_upload_is_served_after_a_rebuild_of_the_index_and_damage_is_a_
     restart(&cluster, 0, || std::fs::write(mark, "").unwrap()).await;
     eventually("the content", || is_served(&cluster, added["Hash"].as_str().unwrap())).await;
 
-    assert!(stored::damage(cluster.peer(0), 2, Damage::FlipBit));
+    // The running node may still have the block in memory for its first hashing, and would repair the damage from there.
+    restart(&cluster, 0, || assert!(stored::damage(cluster.peer(0), 2, Damage::FlipBit))).await;
     cluster.run_ctl(0, &["ipfs", "scrub", "--wait"]).await;
     wait_for_finding(&cluster, "unpinned-lost").await;
 }
