@@ -3,13 +3,14 @@
 //! A block names its place, and the table `records` names the block at each place, so that one wrong value cannot make the
 //! store erase a block. The table `doomed` has the ranges that must still be erased.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde_json::json;
 use sqlx::SqliteConnection;
 
 use crate::graph::{for_list, list};
-use crate::packs::{PAGE_BYTES, Place, page_down, page_up};
+use crate::packs::{PAGE_BYTES, Packs, Place, page_down, page_up};
 
 /// The numbers are stored, and the SQL statements contain them. There are two more: 0 for a pack that may have records
 /// beyond the offset `indexed`, and 2 for one that needs no compaction until something in it is erased.
@@ -17,7 +18,7 @@ use crate::packs::{PAGE_BYTES, Place, page_down, page_up};
 pub enum PackState {
     /// The index has all its records. It may be sparse.
     Changed = 1,
-    /// It may have blocks that could not be read, so it stays.
+    /// It may have blocks that could not be read, so it stays until no pin lacks a block.
     Unreadable = 3,
 }
 
@@ -48,15 +49,22 @@ fn number(pack: u32, offset: u64) -> i64 {
     Place { pack, offset }.number()
 }
 
-/// Adds records. If they have just been appended, `end` is where their pack ends.
-pub async fn add(connection: &mut SqliteConnection, records: &[Record], end: Option<Place>) -> sqlx::Result<()> {
+/// Adds records of the pack of `end`. The index has all its records before that place.
+pub async fn add(connection: &mut SqliteConnection, packs: &Packs, records: &[Record], end: Place) -> sqlx::Result<()> {
     let rows: Vec<_> =
         records.iter().map(|record| json!([record.place.number(), record.length, record.block])).collect();
     let insert = "INSERT INTO records SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?);
-        INSERT OR REPLACE INTO packs SELECT value ->> 0, value ->> 1, 0 FROM json_each(?)";
-    let ends = json!(Vec::from_iter(end.map(|end| (end.pack, end.offset)))).to_string();
-    sqlx::query(insert).bind(json!(rows).to_string()).bind(ends).execute(connection).await?;
+        INSERT INTO packs VALUES (?, ?, ?, 0) ON CONFLICT DO UPDATE SET indexed = max(indexed, excluded.indexed)";
+    let marker = packs.marker(end.pack).unwrap_or_default().cast_signed();
+    let query = sqlx::query(insert).bind(json!(rows).to_string());
+    query.bind(end.pack).bind(marker).bind(end.offset.cast_signed()).execute(connection).await?;
     Ok(())
+}
+
+/// The marker of each pack.
+pub async fn markers(connection: &mut SqliteConnection) -> sqlx::Result<BTreeMap<u32, u64>> {
+    let rows: Vec<(u32, i64)> = sqlx::query_as("SELECT id, marker FROM packs").fetch_all(connection).await?;
+    Ok(rows.into_iter().map(|(id, marker)| (id, marker.cast_unsigned())).collect())
 }
 
 /// Says that no block names these places any more.
@@ -139,8 +147,8 @@ pub async fn live_bytes(connection: &mut SqliteConnection, pack: u32) -> sqlx::R
 }
 
 pub async fn set_state(connection: &mut SqliteConnection, pack: u32, state: PackState) -> sqlx::Result<()> {
-    let update = sqlx::query("INSERT OR REPLACE INTO packs VALUES (?, 0, ?)");
-    update.bind(pack).bind(state as u8).execute(connection).await?;
+    let update = sqlx::query("UPDATE packs SET state = ? WHERE id = ?");
+    update.bind(state as u8).bind(pack).execute(connection).await?;
     Ok(())
 }
 

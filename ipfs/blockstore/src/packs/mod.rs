@@ -70,7 +70,16 @@ pub struct Packs {
 struct Known {
     /// The marker of each pack. It is part of the file name, where no bad sector of the pack can cost it.
     markers: BTreeMap<u32, u64>,
+    /// Further files with the same numbers, until [`Packs::match_index`] has run.
+    namesakes: Vec<(u32, u64)>,
     last_id: u32,
+}
+
+impl Known {
+    fn next_id(&mut self) -> io::Result<u32> {
+        self.last_id = self.last_id.checked_add(1).filter(|id| *id < 1 << 31).ok_or(io::ErrorKind::InvalidData)?;
+        Ok(self.last_id)
+    }
 }
 
 fn name(id: u32, marker: u64) -> String {
@@ -91,9 +100,8 @@ impl Packs {
         for entry in present(fs::read_dir(&folder))?.into_iter().flatten() {
             let entry = entry?;
             let Some((id, marker)) = entry.file_name().to_str().and_then(parse_name) else { continue };
-            // A power cut can bring back an empty file that was removed before its number was used again.
-            if !known.markers.contains_key(&id) || entry.metadata()?.len() > 0 {
-                known.markers.insert(id, marker);
+            if let Some(other) = known.markers.insert(id, marker) {
+                known.namesakes.push((id, other));
             }
             known.last_id = known.last_id.max(id);
         }
@@ -110,8 +118,41 @@ impl Packs {
         known.last_id = known.last_id.max(id);
     }
 
+    /// Gives a new number to each file whose number belongs to another pack, as when somebody has copied packs into the
+    /// folder. `indexed` has the markers that the index knows. A file that cannot be renamed is left out.
+    pub fn match_index(&self, indexed: &BTreeMap<u32, u64>) {
+        let mut known = self.known.lock();
+        let mut files = std::mem::take(&mut known.namesakes);
+        files.extend(std::mem::take(&mut known.markers));
+        for (id, marker) in files {
+            let owner = indexed.get(&id).or(known.markers.get(&id));
+            if owner.is_none_or(|owner| *owner == marker) {
+                known.markers.insert(id, marker);
+            } else if let Err(error) = self.renumber(&mut known, id, marker) {
+                tracing::warn!(%error, file = name(id, marker), "cannot use a pack that has the number of another one");
+            }
+        }
+    }
+
+    fn renumber(&self, known: &mut Known, id: u32, marker: u64) -> io::Result<()> {
+        let path = self.folder.join(name(id, marker));
+        // A power cut can bring back an empty file that was removed before its number was used again.
+        if path.metadata()?.len() == 0 {
+            return fs::remove_file(path);
+        }
+        let id = known.next_id()?;
+        fs::rename(path, self.folder.join(name(id, marker)))?;
+        sync_folder(&self.folder)?;
+        known.markers.insert(id, marker);
+        Ok(())
+    }
+
+    pub fn marker(&self, id: u32) -> Option<u64> {
+        self.known.lock().markers.get(&id).copied()
+    }
+
     pub fn path(&self, id: u32) -> Option<PathBuf> {
-        Some(self.folder.join(name(id, *self.known.lock().markers.get(&id)?)))
+        Some(self.folder.join(name(id, self.marker(id)?)))
     }
 
     /// `None` if the pack does not exist.
@@ -124,7 +165,7 @@ impl Packs {
     }
 
     fn open_file(&self, id: u32, options: &fs::OpenOptions) -> io::Result<Option<Pack>> {
-        let Some(marker) = self.known.lock().markers.get(&id).copied() else { return Ok(None) };
+        let Some(marker) = self.marker(id) else { return Ok(None) };
         let file = present(options.open(self.folder.join(name(id, marker))))?;
         Ok(file.map(|file| Pack { id, marker, file }))
     }
@@ -132,12 +173,7 @@ impl Packs {
     /// Creates an empty pack, whose name is on disk.
     pub fn create(&self) -> io::Result<OpenPack> {
         let marker = RandomState::new().hash_one(0);
-        let id = {
-            let mut known = self.known.lock();
-            known.last_id =
-                known.last_id.checked_add(1).filter(|id| *id < 1 << 31).ok_or(io::ErrorKind::InvalidData)?;
-            known.last_id
-        };
+        let id = self.known.lock().next_id()?;
         if !self.folder.exists() {
             fs::create_dir(&self.folder)?;
         }

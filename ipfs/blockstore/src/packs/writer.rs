@@ -138,6 +138,10 @@ impl OpenPack {
 
     /// Ends the pack with its table. Nothing depends on the table but speed, so it is not synced.
     pub fn finish(self) -> io::Result<()> {
+        // Growing a file that somebody has shortened would hide the loss.
+        if self.pack.length()? < self.end {
+            return Ok(());
+        }
         self.pack.file.set_len(self.end)?;
         if self.entries.is_empty() {
             return Ok(());

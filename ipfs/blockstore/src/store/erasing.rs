@@ -133,9 +133,7 @@ impl Store {
             }
         }
         self.mark_damaged(damaged).await?;
-        if !copies.is_empty() {
-            shared.run("move blocks", write_copies(shared, placing, &old, copies)).await?;
-        }
+        shared.run("move blocks", write_copies(shared, placing, &old, copies)).await?;
         Ok(old.len() as u64)
     }
 }
@@ -204,12 +202,13 @@ async fn write_copies(
     copies: Vec<NewRecord>,
 ) -> sqlx::Result<()> {
     let appended = placing.append(copies).await?;
+    let Some(end) = appended.end() else { return Ok(()) };
     let moved = |(old, (place, length)): (&Record, &(Place, u64))| Record { place: *place, length: *length, ..*old };
     let new: Vec<Record> = old.iter().zip(&appended.records).map(moved).collect();
 
     let mut writing = shared.begin().await?;
     places::doom(&mut writing, &Vec::from_iter(old.iter().map(|record| record.place))).await?;
-    places::add(&mut writing, &new, appended.end()).await?;
+    places::add(&mut writing, &shared.packs, &new, end).await?;
     let rows: Vec<_> = new.iter().map(|record| (record.block, record.place.number())).collect();
     let update = "UPDATE blocks SET place = j.value ->> 1 FROM json_each(?) j WHERE blocks.id = j.value ->> 0";
     for_list(&mut writing, update, &json!(rows).to_string()).await?;

@@ -46,9 +46,8 @@ impl Store {
         let is_rebuilding = self.is_rebuilding();
         for (pack, indexed) in self.shared.run("list packs", self.unclosed_packs()).await? {
             let part = match indexed {
-                None if is_rebuilding => Part::All,
-                None => Part::Tail(0),
-                Some(offset) => Part::Tail(offset),
+                0 if is_rebuilding => Part::All,
+                offset => Part::Tail(offset),
             };
             self.index_pack(pack, part, run.as_deref_mut()).await?;
         }
@@ -65,15 +64,15 @@ impl Store {
         Ok(())
     }
 
-    /// Each pack comes with the offset up to which it is indexed, if it has a row.
-    async fn unclosed_packs(&self) -> sqlx::Result<BTreeMap<u32, Option<u64>>> {
+    /// Each pack comes with the offset up to which it is indexed.
+    async fn unclosed_packs(&self) -> sqlx::Result<BTreeMap<u32, u64>> {
         let placing = self.shared.placing().await;
-        let mut packs: BTreeMap<u32, Option<u64>> = self.shared.packs.ids().into_iter().map(|id| (id, None)).collect();
+        let mut packs: BTreeMap<u32, u64> = self.shared.packs.ids().into_iter().map(|id| (id, 0)).collect();
         let query = sqlx::query_as("SELECT id, indexed, state FROM packs");
         let rows: Vec<(u32, u64, u8)> = query.fetch_all(&self.shared.database.writer).await?;
         for (id, indexed, state) in rows {
             if state == 0 {
-                packs.insert(id, Some(indexed));
+                packs.insert(id, indexed);
             } else {
                 packs.remove(&id);
             }
@@ -103,6 +102,7 @@ impl Store {
 
         let close = async {
             let mut writing = self.shared.begin().await?;
+            places::add(&mut writing, &self.shared.packs, &[], Place { pack, offset: 0 }).await?;
             places::doom_ranges(&mut writing, pack, &contents.waste).await?;
             let state = if contents.has_unreadable { PackState::Unreadable } else { PackState::Changed };
             places::set_state(&mut writing, pack, state).await?;
@@ -167,7 +167,7 @@ impl Store {
             .bind(is_removed)
             .execute(&mut *writing)
             .await?;
-        places::add(&mut writing, &records, None).await?;
+        places::add(&mut writing, &self.shared.packs, &records, Place { pack, offset: 0 }).await?;
         self.shared.commit(writing).await?;
         Ok(twins)
     }

@@ -61,7 +61,7 @@ use crate::key::Key;
 use crate::lookup::Merging;
 use crate::packs::{OpenPack, PACKS, Packs};
 use crate::running_clock::RunningClock;
-use crate::{Result, StoreError, graph};
+use crate::{Result, StoreError, graph, places};
 
 /// Maximum number of requests of one kind that wait for their task.
 const QUEUED_REQUESTS: usize = 1024;
@@ -285,7 +285,7 @@ impl Shared {
         Ok(shared)
     }
 
-    async fn load(&self) -> sqlx::Result<()> {
+    async fn load(self: &Arc<Self>) -> sqlx::Result<()> {
         let mut connection = self.database.writer.acquire().await?;
         self.open_holds.load(&mut connection).await?;
         self.load_adoption(&mut connection).await?;
@@ -293,6 +293,12 @@ impl Shared {
             "SELECT max(ifnull(max(id), 0), ifnull((SELECT max(place) >> 32 FROM records), 0)) FROM packs",
         );
         self.packs.reserve_id(last_pack.fetch_one(&mut *connection).await?);
+        let markers = places::markers(&mut connection).await?;
+        self.in_thread(move |shared| {
+            shared.packs.match_index(&markers);
+            Ok(())
+        })
+        .await?;
         let is_rebuild = self.adoption.lock().is_some_and(|adoption| adoption.is_rebuild);
         self.has_unindexed_packs.store(is_rebuild && !self.packs.ids().is_empty(), Ordering::Relaxed);
         self.load_totals(&mut connection).await

@@ -273,8 +273,8 @@ async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx::Result<()>
             checksum = unhex(j.value ->> 4), released_at = iif(holds, released_at, max(released_at, j.value ->> 3))
         FROM json_each(?) j WHERE blocks.id = j.value ->> 0";
     sqlx::query(update).bind(list(&ids)).bind(now()).bind(json!(rows).to_string()).execute(&mut *writing).await?;
-    if !records.is_empty() {
-        places::add(&mut writing, &Vec::from_iter(records.into_values()), appended.end()).await?;
+    if let Some(end) = appended.end() {
+        places::add(&mut writing, &shared.packs, &Vec::from_iter(records.into_values()), end).await?;
     }
     let added = arrivals.len().saturating_sub(stored.len());
     shared.merging.advance(&mut writing, added as u64, shared.usage().blocks).await?;

@@ -15,6 +15,7 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ipfs_unixfs::{HashFunction, Verified, codec};
@@ -206,4 +207,36 @@ async fn crash_image(store: &Store) -> TempDir {
     let _writing = store.shared.begin().await.unwrap();
     copy(&store.shared.options.folder, image.path());
     image
+}
+
+async fn open_with(folder: &TempDir, has_holes: bool) -> Store {
+    let store = open(folder).await;
+    store.shared.packs.has_holes.store(has_holes, Ordering::Relaxed);
+    store
+}
+
+/// Stores blocks side by side, and pins each.
+async fn pin_each(store: &Store, blocks: &[Verified]) {
+    let hold = store.open_hold();
+    put(store, blocks, &hold).await;
+    let mut pinning = tokio::task::JoinSet::new();
+    for cid in blocks.iter().map(|block| *block.cid()) {
+        let store = store.clone();
+        pinning.spawn(async move { assert!(store.try_pin(&cid, PinMode::Recursive).await.unwrap()) });
+    }
+    pinning.join_all().await;
+}
+
+async fn unpin_each(store: &Store, blocks: &[Verified]) {
+    let mut unpinning = tokio::task::JoinSet::new();
+    for cid in blocks.iter().map(|block| *block.cid()) {
+        let store = store.clone();
+        unpinning.spawn(async move { store.pin_removed(&cid).await.unwrap() });
+    }
+    unpinning.join_all().await;
+}
+
+fn each_nth(blocks: Vec<Verified>, nth: usize) -> (Vec<Verified>, Vec<Verified>) {
+    let mut numbers = 0..;
+    blocks.into_iter().partition(|_| numbers.next().unwrap() % nth == 0)
 }

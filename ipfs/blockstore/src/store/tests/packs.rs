@@ -1,46 +1,14 @@
 //! Erasing and compaction, on file systems with and without holes.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use super::*;
-
-async fn open_with(folder: &TempDir, has_holes: bool) -> Store {
-    let store = open(folder).await;
-    store.shared.packs.has_holes.store(has_holes, Ordering::Relaxed);
-    store
-}
 
 /// From a few bytes to more than a cell.
 fn mixed(numbers: std::ops::Range<u64>) -> Vec<Verified> {
     let sizes = [40, 700, 4096, 9000, 300, 30_000, 262_144, 2000];
     numbers.map(|number| unique(number, sizes[number as usize % sizes.len()])).collect()
-}
-
-/// Stores blocks side by side, and pins each.
-async fn pin_each(store: &Store, blocks: &[Verified]) {
-    let hold = store.open_hold();
-    put(store, blocks, &hold).await;
-    let mut pinning = tokio::task::JoinSet::new();
-    for cid in blocks.iter().map(|block| *block.cid()) {
-        let store = store.clone();
-        pinning.spawn(async move { assert!(store.try_pin(&cid, PinMode::Recursive).await.unwrap()) });
-    }
-    pinning.join_all().await;
-}
-
-async fn unpin_each(store: &Store, blocks: &[Verified]) {
-    let mut unpinning = tokio::task::JoinSet::new();
-    for cid in blocks.iter().map(|block| *block.cid()) {
-        let store = store.clone();
-        unpinning.spawn(async move { store.pin_removed(&cid).await.unwrap() });
-    }
-    unpinning.join_all().await;
-}
-
-fn each_nth(blocks: Vec<Verified>, nth: usize) -> (Vec<Verified>, Vec<Verified>) {
-    let mut numbers = 0..;
-    blocks.into_iter().partition(|_| numbers.next().unwrap() % nth == 0)
 }
 
 #[tokio::test]
@@ -147,4 +115,33 @@ async fn a_deleted_pack_is_noticed_and_takes_no_more_blocks() {
     store.find_missing_after(0).await.unwrap();
     assert_eq!(store.damaged_pins().await.unwrap().unwrap(), [*blocks[0].cid()]);
     assert_eq!(count_intact(&store, &blocks[1..]).await, 1);
+}
+
+#[tokio::test]
+async fn a_pack_with_the_number_of_another_is_adopted_and_not_erased_in_its_place() {
+    for is_own_pack_deleted in [false, true] {
+        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let (own, foreign) = (mixed(0..8), mixed(8..32));
+        for (folder, blocks) in folders.iter().zip([&own, &foreign]) {
+            let store = open(folder).await;
+            pin_each(&store, blocks).await;
+            store.close().await;
+        }
+        if is_own_pack_deleted {
+            fs::remove_file(&pack_files(folders[0].path())[0]).unwrap();
+        }
+        let file = &pack_files(folders[1].path())[0];
+        fs::copy(file, folders[0].path().join(PACKS).join(file.file_name().unwrap())).unwrap();
+
+        let store = open(&folders[0]).await;
+
+        assert_eq!(count_intact(&store, &own).await, if is_own_pack_deleted { 0 } else { own.len() });
+        let hold = store.open_hold();
+        store.hold(&hold, &Vec::from_iter(foreign.iter().map(|block| *block.cid()))).await.unwrap();
+        unpin_each(&store, &own).await;
+        collect(&store, Cutoff::Age(0)).await;
+        tidy(&store).await;
+        assert_eq!(count_intact(&store, &foreign).await, foreign.len());
+        assert!(own.iter().all(|block| !has_bytes(folders[0].path(), block)));
+    }
 }

@@ -4,7 +4,6 @@
 mod disk;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 use pinfold_test_support::scope::{scope, seed};
 use rand::rngs::StdRng;
