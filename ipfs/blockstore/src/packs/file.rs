@@ -54,6 +54,13 @@ impl Pack {
         }
     }
 
+    /// Whether the record at `offset` has an intact header with this key, so that a rebuild would find it.
+    fn describes(&self, offset: u64, key: &Key) -> io::Result<bool> {
+        let mut bytes = vec![0; header_bytes(key) as usize];
+        self.file.read_exact_at(&mut bytes, offset)?;
+        Ok(Header::decode(&bytes, self.marker, offset).is_some_and(|header| header.key == *key))
+    }
+
     pub fn scan(&self, range: Range<u64>) -> io::Result<Scanned> {
         scan(self, self.marker, range.start..range.end.min(self.length()?))
     }
@@ -175,6 +182,11 @@ impl PackReader<'_> {
     /// Returns the data unchecked. `None` if the pack is gone, or ends before.
     pub fn read(&mut self, place: Place, key: &Key, size: u64) -> io::Result<Option<Vec<u8>>> {
         self.pack(place.pack)?.map_or(Ok(None), |pack| pack.read(place.offset, key, size))
+    }
+
+    /// See [`Pack::describes`].
+    pub fn describes(&mut self, place: Place, key: &Key) -> io::Result<bool> {
+        self.pack(place.pack)?.map_or(Ok(false), |pack| pack.describes(place.offset, key))
     }
 
     /// Whether the pack is long enough for this block.

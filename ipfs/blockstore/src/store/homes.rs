@@ -6,7 +6,7 @@ use sqlx::SqliteConnection;
 
 use super::{Shared, Store};
 use crate::Result;
-use crate::files::BlockFiles;
+use crate::files::{BlockFiles, is_shortage};
 use crate::key::Key;
 use crate::lookup::{block_id, key_list};
 use crate::packs::{PackReader, Place};
@@ -59,6 +59,14 @@ impl HomeReader<'_> {
             Home::Pack { place, size } => self.packs.read(place, key, size),
             Home::Row(data) => Ok(Some(data)),
             Home::File => self.files.read(key),
+        }
+    }
+
+    /// Whether a record has lost its header. Readers do not need it, but a rebuild does.
+    pub fn lacks_header(&mut self, key: &Key, place: Option<Place>) -> io::Result<bool> {
+        match place.map_or(Ok(true), |place| self.packs.describes(place, key)) {
+            Err(error) if is_shortage(&error) => Err(error),
+            described => Ok(!described.unwrap_or(false)),
         }
     }
 

@@ -307,7 +307,7 @@ async fn read_stored(connection: &mut SqliteConnection, batch: &[Group]) -> sqlx
     Ok(rows.into_iter().map(stored).collect())
 }
 
-/// Returns the blocks that must be written, each once: those that are new, and those whose data on the disk differs.
+/// Returns the blocks that must be written, each once: those that are new, and those whose record on the disk differs.
 async fn without_intact(
     shared: &Arc<Shared>,
     arrivals: &[(&Arrival, &Origin)],
@@ -337,8 +337,9 @@ async fn without_intact(
         let mut reader = HomeReader::new(shared);
         let mut new = Vec::new();
         for (record, home) in candidates {
+            let lacks_header = reader.lacks_header(&record.key, home.as_ref().and_then(Home::place))?;
             match home.map_or(Ok(None), |home| reader.read(&record.key, home)) {
-                Ok(Some(data)) if data == record.data => {}
+                Ok(Some(data)) if data == record.data && !lacks_header => {}
                 Err(error) if is_shortage(&error) => return Err(error),
                 Ok(_) | Err(_) => new.push(record),
             }

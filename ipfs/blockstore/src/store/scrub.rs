@@ -60,6 +60,7 @@ struct Row {
     /// `None` if only links to the block are known.
     size: Option<u64>,
     is_marked: bool,
+    lacks_header: bool,
     home: Home,
     /// The function in its row of the table `small`.
     function: Option<i64>,
@@ -154,6 +155,7 @@ impl Store {
                 cid,
                 size,
                 is_marked: is_marked == Some(true),
+                lacks_header: false,
                 home: Home::of(place, size, data),
                 function,
                 checksum,
@@ -175,7 +177,7 @@ struct Hashed {
     /// Number of blocks that a complete pin has had, and that are known to be gone.
     missing: u64,
     damaged: Vec<Suspect>,
-    /// Intact blocks whose rows are wrong about them.
+    /// Intact blocks whose rows or headers are wrong about them.
     misdescribed: Vec<Verified>,
 }
 
@@ -187,8 +189,11 @@ fn hash_rows(shared: &Shared, mut rows: Vec<Row>, new_checksums: &checksums::Que
     let mut reader = HomeReader::new(shared);
     let mut verdicts = Vec::new();
     let mut large = Vec::new();
-    for (at, row) in rows.iter().enumerate() {
-        let data = match reader.read(&Key::of(&row.cid), row.home.clone()) {
+    let count = rows.len();
+    for (at, mut row) in rows.into_iter().enumerate() {
+        let key = Key::of(&row.cid);
+        row.lacks_header = reader.lacks_header(&key, row.home.place())?;
+        let data = match reader.read(&key, row.home.clone()) {
             Ok(data) => data.map(Bytes::from).ok_or_else(|| "its data has vanished".to_owned()),
             Err(error) if is_shortage(&error) => return Err(error),
             // Readers do not get this block either.
@@ -197,9 +202,9 @@ fn hash_rows(shared: &Shared, mut rows: Vec<Row>, new_checksums: &checksums::Que
         if row.size > Some(MAX_SMALL_BYTES as u64) {
             large.push((row, data));
         } else {
-            verdicts.push(verdict(row, data, new_checksums));
+            verdicts.push(verdict(&row, data, new_checksums));
         }
-        if large.len() == HASHED_AT_ONCE || at + 1 == rows.len() {
+        if large.len() == HASHED_AT_ONCE || at + 1 == count {
             verdicts.extend(in_parallel(&large, |(row, data)| Ok(verdict(row, data.clone(), new_checksums)))?);
             large.clear();
         }
@@ -229,7 +234,8 @@ fn verdict(row: &Row, data: Result<Bytes, String>, new_checksums: &checksums::Qu
         Ok(block) => {
             checksums::correct(new_checksums, &block, row.checksum);
             let has_function = row.function.is_none_or(|function| function == function_number(&row.cid));
-            let is_described = has_function && row.size == Some(block.data().len() as u64) && !row.is_marked;
+            let has_size = row.size == Some(block.data().len() as u64);
+            let is_described = has_function && has_size && !row.is_marked && !row.lacks_header;
             if is_described { Verdict::Intact } else { Verdict::Misdescribed(block) }
         }
     }

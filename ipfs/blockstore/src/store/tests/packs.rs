@@ -145,3 +145,35 @@ async fn a_pack_with_the_number_of_another_is_adopted_and_not_erased_in_its_plac
         assert!(own.iter().all(|block| !has_bytes(folders[0].path(), block)));
     }
 }
+
+async fn damage_header(store: &Store, block: &Verified) {
+    let place = place_of(store, block).await.unwrap();
+    let file = fs::File::options().write(true).open(store.shared.packs.path(place.pack).unwrap()).unwrap();
+    file.write_all_at(b"rotten", place.offset + 20).unwrap();
+}
+
+/// Builds a new index from the records alone, because the pack has no table yet.
+async fn rebuilt(store: &Store) -> (TempDir, Store) {
+    let image = crash_image(store).await;
+    for name in ["store.db", "store.db-wal"] {
+        fs::remove_file(image.path().join(name)).unwrap();
+    }
+    let store = open(&image).await;
+    adopt(&store).await;
+    (image, store)
+}
+
+#[tokio::test]
+async fn a_scrub_replaces_a_record_whose_header_is_damaged() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = mixed(0..8);
+    pin_each(&store, &blocks).await;
+    damage_header(&store, &blocks[1]).await;
+    damage_header(&store, &blocks[6]).await;
+
+    assert_eq!(scrub(&store).await, 0);
+
+    let (_image, store) = rebuilt(&store).await;
+    assert_eq!(count_intact(&store, &blocks).await, blocks.len());
+}
