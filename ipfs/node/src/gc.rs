@@ -132,6 +132,9 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
     };
     protection.renew(inner).await?;
     store.audit().await?;
+    if protection.rescued == Rescued::Release {
+        store.give_up_unreadable(run).await?;
+    }
 
     let swept = sweep(inner, &goal, &mut protection, events, run).await;
     inner.recent.clear();

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
@@ -46,6 +47,7 @@ pub struct Place {
 impl Place {
     /// No record reaches this offset.
     pub const MAX_OFFSET: u64 = (1 << OFFSET_BITS) - PAGE_BYTES;
+    pub const WHOLE_PACK: Range<u64> = 0..Place::MAX_OFFSET;
 
     pub fn of_number(number: i64) -> Place {
         let number = number.cast_unsigned();

@@ -141,17 +141,8 @@ impl Store {
     /// have recovered, and because 0.3.0 has left more there.
     pub async fn search_remains(&self, run: &mut Run) -> Result<()> {
         let remains = self.remains();
-        let work = async {
-            places::packs_in(&mut *self.shared.database.readers.acquire().await?, PackState::Unreadable).await
-        };
-        let packs = self.shared.run("list packs", work).await?;
-        if remains.is_empty() && packs.is_empty() {
-            return Ok(());
-        }
-        let query = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM nodes WHERE needed AND state = 0)");
-        let is_lacking: bool =
-            self.shared.run("look for missing blocks", query.fetch_one(&self.shared.database.readers)).await?;
-        if !is_lacking {
+        let packs = self.unreadable_packs().await?;
+        if (remains.is_empty() && packs.is_empty()) || !self.lacks_blocks().await? {
             return Ok(());
         }
 
@@ -163,6 +154,41 @@ impl Store {
             }
         }
         Ok(())
+    }
+
+    /// Lets the unreadable parts of packs be erased, after a last attempt to read them, unless a pin lacks a block. Call
+    /// this only when all pins are back.
+    pub async fn give_up_unreadable(&self, run: &mut Run) -> Result<()> {
+        let packs = self.unreadable_packs().await?;
+        if packs.is_empty() || self.adoption().is_some() || self.lacks_blocks().await? {
+            return Ok(());
+        }
+        self.hold_rescued().await?;
+        self.index_unreadable_packs(&packs, run).await?;
+
+        let packs = self.unreadable_packs().await?;
+        let work = async {
+            let mut writing = self.shared.begin().await?;
+            for pack in packs {
+                // The known blocks move out.
+                places::doom_ranges(&mut writing, pack, &[Place::WHOLE_PACK]).await?;
+                places::set_state(&mut writing, pack, PackState::Changed).await?;
+            }
+            writing.commit().await
+        };
+        self.shared.run("give up unreadable records", work).await
+    }
+
+    async fn unreadable_packs(&self) -> Result<Vec<u32>> {
+        let work = async {
+            places::packs_in(&mut *self.shared.database.readers.acquire().await?, PackState::Unreadable).await
+        };
+        self.shared.run("list packs", work).await
+    }
+
+    async fn lacks_blocks(&self) -> Result<bool> {
+        let query = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM nodes WHERE needed AND state = 0)");
+        self.shared.run("look for missing blocks", query.fetch_one(&self.shared.database.readers)).await
     }
 
     /// Moves the blocks of one file. Returns whether it may contain more, which must then be kept.

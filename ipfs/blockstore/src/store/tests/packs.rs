@@ -177,3 +177,24 @@ async fn a_scrub_replaces_a_record_whose_header_is_damaged() {
     let (_image, store) = rebuilt(&store).await;
     assert_eq!(count_intact(&store, &blocks).await, blocks.len());
 }
+
+#[tokio::test]
+async fn what_a_rebuild_cannot_read_goes_when_no_pin_lacks_a_block() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let (kept, lost) = ([unique(1, 3000)], [unique(2, LARGE)]);
+    pin(&store, &kept).await;
+    pin(&store, &lost).await;
+    damage_header(&store, &lost[0]).await;
+    let (image, store) = rebuilt(&store).await;
+    pin(&store, &kept).await;
+    store.pin_started(lost[0].cid(), PinMode::Recursive).await.unwrap();
+
+    for is_lacking in [true, false] {
+        store.give_up_unreadable(&mut Worker::in_steps("collection", "block").begin().await).await.unwrap();
+        tidy(&store).await;
+        assert_eq!((has_bytes(image.path(), &lost[0]), count_intact(&store, &kept).await), (is_lacking, 1));
+        store.pin_removed(lost[0].cid()).await.unwrap();
+        store.settle().await.unwrap();
+    }
+}
