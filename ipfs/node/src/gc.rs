@@ -79,23 +79,22 @@ pub async fn collect(inner: &Inner, keeps: Keeps, goal: Goal, events: Events) ->
     let is_purge = matches!(goal, Goal::Purge { .. });
     let mut collected = remove(inner, keeps, goal, &events, &mut run).await;
     if collected.is_ok() {
-        collected = free_space(inner, is_purge).await;
+        let freed = free_space(inner).await;
+        // The store warns of what it could not erase, and keeps trying. Repeating a purge would hold up the next ones.
+        if !is_purge {
+            collected = freed;
+        }
     }
     inner.store.renew_reserve();
     run.finish(&collected);
     collected
 }
 
-/// Finishes the erasing, also that of an earlier purge that was interrupted.
-async fn free_space(inner: &Inner, is_purge: bool) -> Result<()> {
-    let in_the_way = inner.store.erase_removed().await?.in_the_way;
-    if is_purge && in_the_way > 0 {
-        return Err(NodeError::Other(format!(
-            "embedded node: some removed bytes are still on the disk, beside {in_the_way} damaged blocks; they go when \
-             these blocks are repaired or removed"
-        )));
-    }
-    compact(inner).await
+/// Finishes the erasing, also that of an earlier collection that was interrupted.
+async fn free_space(inner: &Inner) -> Result<()> {
+    let erased = inner.store.erase_removed().await;
+    compact(inner).await?;
+    Ok(erased.map(drop)?)
 }
 
 /// Without holes, only compaction frees space. While its worker is paused, the space stays in use.

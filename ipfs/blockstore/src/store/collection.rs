@@ -119,8 +119,11 @@ impl Store {
                 async move { shared.run("remove blocks", step(&shared, cutoff, rescued, limit, max_bytes)).await };
             match to_the_end(step).await? {
                 Step::Done(mut collected) => {
-                    if !collected.removed.is_empty() {
-                        collected.failures.extend(self.erase_removed().await.err().map(|error| error.to_string()));
+                    if !collected.removed.is_empty()
+                        && let Err(error) = self.erase_removed().await
+                    {
+                        collected.failures.push(error.to_string());
+                        self.shared.untidy.notify_one();
                     }
                     return Ok(collected);
                 }

@@ -27,18 +27,27 @@ impl Store {
             return Ok(());
         }
         let _turn = self.shared.tidying.lock().await;
-        self.erase_removed().await?;
-        self.finish_sparse_pack().await?;
-        self.index_packs(None).await?;
-        self.erase_removed().await?;
+        // Each step may free the space that an earlier one has lacked, and one bad pack must not hold up the others.
+        let mut outcome = self.erase_removed().await.map(drop);
+        outcome = outcome.and(self.finish_sparse_pack().await);
+        outcome = outcome.and(self.index_packs(None).await);
+        outcome = outcome.and(self.erase_removed().await.map(drop));
 
         let work =
             async { places::packs_in(&mut *self.shared.database.readers.acquire().await?, PackState::Changed).await };
         for pack in self.shared.run("list packs", work).await? {
-            while let Some(moved) = self.compact_some(pack).await? {
-                run.step(moved).await;
-            }
+            outcome = outcome.and(self.compact(pack, run).await);
         }
+        outcome
+    }
+
+    async fn compact(&self, pack: u32, run: &mut Run) -> Result<()> {
+        while self.is_sparse(pack, ALLOWED_WASTE_BYTES).await? {
+            let Some(moved) = self.shorten(pack).await? else { break };
+            run.step(moved).await;
+        }
+        let update = sqlx::query("UPDATE packs SET state = 2 WHERE id = ? AND state = 1").bind(pack);
+        self.shared.run("write the index", update.execute(&self.shared.database.writer)).await?;
         Ok(())
     }
 
@@ -65,12 +74,9 @@ impl Store {
         self.shared.run("measure a pack", work).await
     }
 
-    /// Returns the number of moved blocks, or `None` if nothing more can be done for this pack.
-    async fn compact_some(&self, pack: u32) -> Result<Option<u64>> {
+    /// Moves some blocks from the end of a closed pack. Returns their number, or `None` if the pack is gone, or cannot shrink.
+    async fn shorten(&self, pack: u32) -> Result<Option<u64>> {
         let shared = &self.shared;
-        if !self.is_sparse(pack, ALLOWED_WASTE_BYTES).await? {
-            return self.note_examined(pack).await.map(|()| None);
-        }
         let length = async || {
             shared.run("measure a pack", shared.in_thread(move |shared| measure(shared, pack, Pack::length))).await
         };
@@ -92,16 +98,7 @@ impl Store {
             shared.run("remove a pack", remove).await?;
             return Ok(None);
         }
-        if after >= before {
-            return self.note_examined(pack).await.map(|()| None);
-        }
-        Ok(Some(erased.moved))
-    }
-
-    async fn note_examined(&self, pack: u32) -> Result<()> {
-        let update = sqlx::query("UPDATE packs SET state = 2 WHERE id = ? AND state = 1").bind(pack);
-        self.shared.run("write the index", update.execute(&self.shared.database.writer)).await?;
-        Ok(())
+        Ok((after < before).then_some(erased.moved))
     }
 }
 

@@ -115,7 +115,8 @@ impl Store {
              saved come from other peers";
             return Some(warning.to_owned());
         }
-        None
+        let unerased = self.shared.unerased.lock();
+        unerased.as_ref().map(|advice| format!("some bytes of removed blocks are still on the disk; {advice}"))
     }
 
     /// Returns at most `limit` needed blocks that are damaged, with their positions. They follow the position `after`.

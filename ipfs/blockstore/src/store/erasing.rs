@@ -42,20 +42,35 @@ struct Neighbour {
 }
 
 impl Store {
-    /// Erases what has been removed, also before a crash. When this returns, that is on disk.
+    /// Erases what has been removed, also before a crash. When this returns, that is on disk. If a pack fails, this goes on
+    /// with the others. What stays causes a [`warning`](Store::warning).
     pub async fn erase_removed(&self) -> Result<Erased> {
         let mut total = Erased::default();
+        let mut outcome = Ok(());
         let mut after = i64::MIN;
         // A rebuild does not know all neighbours yet.
         while !self.is_rebuilding() {
             let work = async { places::doomed_after(&mut *self.shared.database.writer.acquire().await?, after).await };
             let Some(doomed) = self.shared.run("list removed blocks", work).await? else { break };
-            let erased = self.erase(doomed.pack, doomed.ranges).await?;
-            total.moved += erased.moved;
-            total.in_the_way += erased.in_the_way;
             after = doomed.last;
+            match self.erase(doomed.pack, doomed.ranges).await {
+                Ok(erased) => {
+                    total.moved += erased.moved;
+                    total.in_the_way += erased.in_the_way;
+                }
+                Err(error @ StoreError::Closed(_)) => return Err(error),
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
         }
-        Ok(total)
+
+        *self.shared.unerased.lock() = match &outcome {
+            Err(error) => Some(format!("check the disk, and then run `ctl ipfs gc` ({error})")),
+            Ok(()) if total.in_the_way > 0 => {
+                Some("they go when the damaged blocks beside them are repaired, or unpinned and collected".to_owned())
+            }
+            Ok(()) => None,
+        };
+        outcome.map(|()| total)
     }
 
     /// Erases pages of a pack, after their blocks have moved.

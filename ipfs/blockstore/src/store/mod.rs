@@ -112,6 +112,8 @@ struct Shared {
     has_unindexed_packs: AtomicBool,
     /// Signals that a pack must be closed, erased or compacted.
     untidy: Notify,
+    /// What must happen so that the rest of the removed blocks can be erased.
+    unerased: Mutex<Option<String>>,
     cache: Cache,
     clock: RunningClock,
     merging: Merging,
@@ -260,6 +262,7 @@ impl Shared {
             tidying: tokio::sync::Mutex::default(),
             has_unindexed_packs: AtomicBool::new(false),
             untidy: Notify::new(),
+            unerased: Mutex::default(),
             cache: Cache::new(&options.folder),
             options,
             database,

@@ -45,10 +45,12 @@ async fn a_damaged_block_keeps_its_pages_until_it_is_replaced() {
     assert_eq!(collect(&store, Cutoff::Age(0)).await, 1);
 
     assert_eq!(store.erase_removed().await.unwrap().in_the_way, 1);
+    assert!(store.warning().unwrap().contains("removed blocks"));
     assert!(has_bytes(folder.path(), &blocks[0]));
     pin(&store, &blocks[..1]).await;
     assert_eq!(store.erase_removed().await.unwrap().in_the_way, 0);
     assert_eq!((count_intact(&store, &blocks[..1]).await, has_bytes(folder.path(), &blocks[1])), (1, false));
+    assert_eq!(store.warning(), None);
 }
 
 #[tokio::test]
@@ -197,4 +199,30 @@ async fn what_a_rebuild_cannot_read_goes_when_no_pin_lacks_a_block() {
         store.pin_removed(lost[0].cid()).await.unwrap();
         store.settle().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_pack_that_cannot_be_erased_is_reported_and_holds_up_no_other() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = mixed(0..2);
+    for block in blocks.chunks(1) {
+        pin(&store, block).await;
+        store.shared.placing().await.finish_pack().await;
+    }
+    tidy(&store).await;
+    let first = store.shared.packs.path(1).unwrap();
+    let away = folder.path().join("away");
+    fs::rename(&first, &away).unwrap();
+    fs::create_dir(&first).unwrap();
+    unpin_each(&store, &blocks).await;
+
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 2);
+
+    assert!(!has_bytes(folder.path(), &blocks[1]));
+    assert!(store.warning().unwrap().contains("removed blocks"));
+    fs::remove_dir(&first).unwrap();
+    fs::rename(&away, &first).unwrap();
+    tidy(&store).await;
+    assert_eq!((has_bytes(folder.path(), &blocks[0]), store.warning()), (false, None));
 }
