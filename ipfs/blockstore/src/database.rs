@@ -1,7 +1,7 @@
 //! The database of the store. There is one connection for writing.
 
 use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use pinfold_base::files::sync_folder;
 use pinfold_base::shutdown::Shutdown;
 use pinfold_sqlite::{Durability, SchemaError};
 use sqlx::sqlite::SqliteAutoVacuum;
-use sqlx::{SqliteConnection, SqlitePool};
+use sqlx::{Sqlite, SqliteConnection, SqlitePool, Transaction};
 
 use crate::clock::{now, unix_seconds};
 use crate::files::{is_unreadable, present};
@@ -27,11 +27,10 @@ pub const DAMAGED_PREFIX: &str = "damaged-";
 const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 /// On a disk with less free space, the WAL is kept so small that it fits into the reserve. Normally, it grows to 16 MB.
-pub const NEARLY_FULL_BYTES: u64 = 64 * 1024 * 1024;
+const NEARLY_FULL_BYTES: u64 = 64 * 1024 * 1024;
 /// Otherwise, only an unusual transaction makes the WAL shrink again. Overwriting it costs a hard disk fewer seeks than
 /// letting it grow.
 const MAX_WAL_BYTES: u64 = 64 * 1024 * 1024;
-const SMALL_WAL_PAGES: u32 = 16;
 /// How every database of the store begins: the name of the format, and the size of a page.
 const HEADER_START: &[u8] = b"SQLite format 3\0\x40\x00";
 /// A higher format in the header comes from damage, and not from a later release.
@@ -79,10 +78,8 @@ impl Database {
         let mut writing = pinfold_sqlite::writer(&path, WRITER_CACHE_KIB, Durability::AtCommit)
             .pragma("journal_size_limit", MAX_WAL_BYTES.to_string())
             .pragma("temp_store", "memory");
-        if Disk::of(folder).is_ok_and(|disk| disk.free_bytes < NEARLY_FULL_BYTES) {
-            writing = writing
-                .pragma("wal_autocheckpoint", SMALL_WAL_PAGES.to_string())
-                .pragma("journal_size_limit", RESERVE_BYTES.to_string());
+        if is_nearly_full(folder) {
+            writing = writing.pragma("journal_size_limit", RESERVE_BYTES.to_string());
         }
         // Setting these options writes to the file.
         if !path.metadata().is_ok_and(|file| file.len() > 0) {
@@ -172,14 +169,27 @@ impl Database {
         StoreError::Closed(message)
     }
 
-    /// Creates the reserve if the disk has space for it.
+    pub fn is_nearly_full(&self) -> bool {
+        is_nearly_full(&self.folder)
+    }
+
+    /// On a nearly full disk, each transaction overwrites the WAL from its start.
+    pub async fn begin(&self) -> sqlx::Result<Transaction<'static, Sqlite>> {
+        if self.is_nearly_full() {
+            // Without the space for this, the transaction may still fit.
+            let _ = sqlx::query("PRAGMA wal_checkpoint(PASSIVE)").execute(&self.writer).await;
+        }
+        self.writer.begin().await
+    }
+
+    /// Creates or enlarges the reserve. It takes at most half of the free space.
     pub fn keep_reserve(&self) {
         let path = self.folder.join(RESERVE);
-        if !path.exists() && Disk::of(&self.folder).is_ok_and(|disk| disk.free_bytes > 4 * RESERVE_BYTES) {
+        let kept = path.metadata().map_or(0, |file| file.len());
+        let wanted = Disk::of(&self.folder).map_or(0, |disk| RESERVE_BYTES.min(kept.midpoint(disk.free_bytes)));
+        if wanted > kept {
             // The store works without it.
-            if let Ok(file) = File::create(path) {
-                let _ = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, RESERVE_BYTES);
-            }
+            let _ = allocate(&path, wanted);
         }
     }
 
@@ -196,6 +206,19 @@ impl Database {
         self.readers.close().await;
         self.writer.close().await;
     }
+}
+
+fn is_nearly_full(folder: &Path) -> bool {
+    Disk::of(folder).is_ok_and(|disk| disk.free_bytes < NEARLY_FULL_BYTES)
+}
+
+fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
+    let mut file = File::options().create(true).append(true).open(path)?;
+    if rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).is_ok() {
+        return Ok(());
+    }
+    let missing = bytes.saturating_sub(file.metadata()?.len());
+    file.write_all(&vec![0; missing as usize])
 }
 
 fn extended_code(error: &sqlx::Error) -> Option<i32> {

@@ -29,7 +29,7 @@ pub const PURGED_AT: i64 = -1;
 /// The value of `released_at` for blocks that a rebuild has found, until a pin has needed and released them.
 pub const RESCUED_AT: i64 = 1;
 /// Approximate number of rows that one transaction changes to settle nodes, in each direction.
-const SETTLED_AT_ONCE: u64 = 16 * 1024;
+pub const SETTLED_AT_ONCE: u64 = 16 * 1024;
 /// Number of statements after which a transaction begins to count the rows.
 const UNCOUNTED_STATEMENTS: u64 = 3;
 
@@ -227,7 +227,7 @@ async fn settle_quickly(connection: &mut SqliteConnection) -> sqlx::Result<bool>
 /// Nothing is released before everything has been acquired, so a block that passes from one holder to another is never
 /// garbage in between. Each direction has its own limit, and the newest nodes are judged first, so that a large removal
 /// does not hold up new pins.
-pub async fn settle(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
+pub async fn settle(connection: &mut SqliteConnection, max_rows: u64) -> sqlx::Result<bool> {
     const DOWNWARDS: [&str; 2] = [
         acquire_some!(),
         // Garbage must be hashed again before it can be part of a complete copy.
@@ -239,13 +239,13 @@ pub async fn settle(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
         return Ok(true);
     }
 
-    let is_settled_downwards = repeat_each(connection, &DOWNWARDS).await?;
-    let is_settled_upwards = repeat_each(connection, &UPWARDS).await?;
+    let is_settled_downwards = repeat_each(connection, &DOWNWARDS, max_rows).await?;
+    let is_settled_upwards = repeat_each(connection, &UPWARDS, max_rows).await?;
     Ok(is_settled_downwards && is_settled_upwards)
 }
 
-/// Repeats each statement until it changes nothing. Returns false if they reach [`SETTLED_AT_ONCE`] before.
-async fn repeat_each(connection: &mut SqliteConnection, steps: &[&'static str]) -> sqlx::Result<bool> {
+/// Repeats each statement until it changes nothing. Returns false if they reach `max_rows` before.
+async fn repeat_each(connection: &mut SqliteConnection, steps: &[&'static str], max_rows: u64) -> sqlx::Result<bool> {
     /// The cost of a statement, in rows. It limits the time for a DAG that is one long chain.
     const STATEMENT_COST: u64 = 16;
 
@@ -260,7 +260,7 @@ async fn repeat_each(connection: &mut SqliteConnection, steps: &[&'static str]) 
             // This includes what the triggers have changed.
             let total: u64 = sqlx::query_scalar("SELECT total_changes()").fetch_one(&mut *connection).await?;
             let rows = total - *first_total.get_or_insert(total);
-            if rows + statements * STATEMENT_COST > SETTLED_AT_ONCE {
+            if rows + statements * STATEMENT_COST > max_rows {
                 return Ok(false);
             }
         }

@@ -73,7 +73,8 @@ pub async fn doom(connection: &mut SqliteConnection, places: &[Place]) -> sqlx::
         return Ok(());
     }
     let places = list(&Vec::from_iter(places.iter().map(|place| place.number())));
-    let doom = "INSERT OR REPLACE INTO doomed SELECT place, length FROM records WHERE place IN (SELECT value FROM json_each(?));
+    let doom = "INSERT INTO doomed SELECT place, length FROM records WHERE place IN (SELECT value FROM json_each(?))
+            ON CONFLICT DO UPDATE SET length = max(length, excluded.length);
         DELETE FROM records WHERE place IN (SELECT value FROM json_each(?))";
     sqlx::query(doom).bind(&places).bind(&places).execute(connection).await?;
     Ok(())

@@ -122,17 +122,24 @@ impl Pack {
     pub fn erase(&self, ranges: &[Range<u64>], has_holes: &AtomicBool) -> io::Result<()> {
         let length = self.length()?;
         for range in ranges.iter().filter(|range| range.start < length) {
-            if has_holes.load(Ordering::Relaxed) {
-                let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-                match fallocate(&self.file, flags, range.start, range.end - range.start) {
-                    Ok(()) => continue,
-                    Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => has_holes.store(false, Ordering::Relaxed),
-                    Err(error) => return Err(error.into()),
-                }
+            if !self.punch(range, has_holes)? {
+                self.write_zeros(range.start..range.end.min(length))?;
             }
-            self.write_zeros(range.start..range.end.min(length))?;
         }
         self.file.sync_all()
+    }
+
+    /// Returns false if the file system has no holes.
+    pub(super) fn punch(&self, range: &Range<u64>, has_holes: &AtomicBool) -> io::Result<bool> {
+        if has_holes.load(Ordering::Relaxed) {
+            let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            match fallocate(&self.file, flags, range.start, range.end - range.start) {
+                Ok(()) => return Ok(true),
+                Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => has_holes.store(false, Ordering::Relaxed),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(false)
     }
 
     pub(super) fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {

@@ -14,7 +14,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use pinfold_base::files::sync_folder;
@@ -164,6 +164,15 @@ impl Packs {
 
     pub fn for_erasing(&self, id: u32) -> io::Result<Option<Pack>> {
         self.open_file(id, File::options().read(true).write(true))
+    }
+
+    /// Finds out with a hole that lies beyond the end of this pack.
+    pub fn lacks_holes(&self, id: u32) -> io::Result<bool> {
+        if let Some(pack) = self.for_erasing(id)? {
+            // The erasing reports other errors.
+            let _ = pack.punch(&(Place::MAX_OFFSET..Place::MAX_OFFSET + PAGE_BYTES), &self.has_holes);
+        }
+        Ok(!self.has_holes.load(Ordering::Relaxed))
     }
 
     fn open_file(&self, id: u32, options: &fs::OpenOptions) -> io::Result<Option<Pack>> {

@@ -8,7 +8,7 @@ use sqlx::SqliteConnection;
 
 use super::{Shared, Store, consistency, to_the_end};
 use crate::database::{contradiction, set, setting};
-use crate::graph::{self, Node, PURGED_AT, RESCUED_AT, for_list, list};
+use crate::graph::{Node, PURGED_AT, RESCUED_AT, for_list, list};
 use crate::key::Key;
 use crate::packs::Place;
 use crate::{Result, StoreError, places};
@@ -173,7 +173,7 @@ async fn step(
     let _placing = shared.placing().await;
     let mut writing = shared.begin().await?;
     let unread = "SELECT EXISTS (SELECT 1 FROM nodes INDEXED BY to_read WHERE state = 1 AND needed AND parsed = 0)";
-    let is_settled = graph::settle(&mut writing).await?;
+    let is_settled = shared.settle_in(&mut writing).await?;
     if !is_settled || sqlx::query_scalar(unread).fetch_one(&mut *writing).await? {
         shared.commit(writing).await?;
         return Ok(Step::Unsettled);

@@ -1,19 +1,22 @@
 //! Frees the space of sparse packs: those on a file system without holes, and those with much padding. The blocks at the
 //! end of a pack move first, and the file shrinks after each step, so compaction needs hardly any free space.
 
+use pinfold_base::disk::Disk;
 use pinfold_base::worker::Run;
 
-use super::erasing::MOVED_RECORDS;
+use super::erasing::{Erased, MOVED_RECORDS};
 use super::{Shared, Store, to_the_end};
 use crate::Result;
 use crate::packs::{Pack, Place, page_down};
-use crate::places::{self, PackState};
+use crate::places::{self, Doomed, PackState};
 
 /// A pack is sparse if its waste exceeds the length of its records divided by this number, plus one of these lengths.
 /// The open pack has prepared zeros.
 const WASTE_DIVISOR: u64 = 6;
 const ALLOWED_WASTE_BYTES: u64 = 64 * 1024;
 const ALLOWED_WASTE_BYTES_WHILE_OPEN: u64 = 4 * 1024 * 1024;
+/// With this much free space, all blocks of a pack can move without filling the disk.
+const ROOM_FOR_NEIGHBOURS_BYTES: u64 = 384 * 1024 * 1024;
 
 impl Store {
     /// Waits until [`tidy_packs`](Store::tidy_packs) may have work. Only one task may wait.
@@ -51,6 +54,50 @@ impl Store {
         Ok(())
     }
 
+    /// Without holes, erasing frees nothing, but the neighbours need new space. If that may run out, the pack shrinks from its
+    /// end instead, until the ranges are gone.
+    pub(super) async fn erase_or_compact(&self, doomed: Doomed) -> Result<Erased> {
+        let Doomed { pack, ranges, .. } = doomed;
+        let shared = &self.shared;
+        let is_tight = Disk::of(&shared.options.folder).is_ok_and(|disk| disk.free_bytes < ROOM_FOR_NEIGHBOURS_BYTES);
+        let lacks_holes = shared.in_thread(move |shared| shared.packs.lacks_holes(pack));
+        if !is_tight || !shared.run("erase blocks", lacks_holes).await? {
+            return self.erase(pack, ranges).await;
+        }
+
+        let store = self.clone();
+        let finish = async move {
+            let mut placing = store.shared.placing().await;
+            if placing.open_id() == Some(pack) {
+                placing.finish_pack().await;
+            }
+            Ok(())
+        };
+        to_the_end(finish).await?;
+        self.index_packs(None).await?;
+        if self.unreadable_packs().await?.contains(&pack) {
+            return self.erase(pack, ranges).await;
+        }
+
+        let start = ranges.first().map_or(Place::MAX_OFFSET, |range| range.start);
+        let mut erased = Erased::default();
+        while self.length_of(pack).await? > start {
+            let Some(moved) = self.shorten(pack).await? else { break };
+            erased.moved += moved;
+        }
+        if self.length_of(pack).await? > start {
+            erased.in_the_way = 1;
+            return Ok(erased);
+        }
+        // This only lets the index forget ranges that were beyond the end already.
+        self.erase(pack, ranges).await.map(|_| erased)
+    }
+
+    async fn length_of(&self, pack: u32) -> Result<u64> {
+        let measuring = self.shared.in_thread(move |shared| measure(shared, pack, Pack::length));
+        self.shared.run("measure a pack", measuring).await
+    }
+
     async fn finish_sparse_pack(&self) -> Result<()> {
         let store = self.clone();
         to_the_end(async move {
@@ -77,10 +124,7 @@ impl Store {
     /// Moves some blocks from the end of a closed pack. Returns their number, or `None` if the pack is gone, or cannot shrink.
     async fn shorten(&self, pack: u32) -> Result<Option<u64>> {
         let shared = &self.shared;
-        let length = async || {
-            shared.run("measure a pack", shared.in_thread(move |shared| measure(shared, pack, Pack::length))).await
-        };
-        let before = length().await?;
+        let before = self.length_of(pack).await?;
         let work = async {
             places::last_records(&mut *shared.database.readers.acquire().await?, pack, MOVED_RECORDS as u32 + 1).await
         };
@@ -89,7 +133,7 @@ impl Store {
         let start = if moving == last.len() { 0 } else { page_down(last[moving - 1].place.offset) };
 
         let erased = self.erase(pack, Vec::from_iter(Some(start..Place::MAX_OFFSET))).await?;
-        let after = length().await?;
+        let after = self.length_of(pack).await?;
         if start == 0 && erased.in_the_way == 0 {
             let remove = async {
                 shared.in_thread(move |shared| shared.packs.remove(pack)).await?;

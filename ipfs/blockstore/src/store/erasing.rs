@@ -4,13 +4,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use pinfold_base::disk::Disk;
 use serde_json::json;
 
 use super::appending::Placing;
 use super::homes::{self, Home, HomeReader};
 use super::{Shared, Store, checksums, to_the_end};
-use crate::database::{NEARLY_FULL_BYTES, contradiction};
+use crate::database::contradiction;
 use crate::files::Found;
 use crate::graph::{for_list, list};
 use crate::key::{Checksum, Key};
@@ -29,7 +28,7 @@ const MAX_WIDENINGS: u64 = 2 * CELL_BYTES / PAGE_BYTES + 2;
 #[derive(Debug, Default)]
 pub struct Erased {
     pub moved: u64,
-    /// Number of damaged blocks that have kept pages from being erased. They stay where they are until they are replaced.
+    /// Not 0 if damaged blocks have kept pages from being erased. They stay where they are until they are replaced.
     pub in_the_way: usize,
 }
 
@@ -53,7 +52,7 @@ impl Store {
             let work = async { places::doomed_after(&mut *self.shared.database.writer.acquire().await?, after).await };
             let Some(doomed) = self.shared.run("list removed blocks", work).await? else { break };
             after = doomed.last;
-            match self.erase(doomed.pack, doomed.ranges).await {
+            match self.erase_or_compact(doomed).await {
                 Ok(erased) => {
                     total.moved += erased.moved;
                     total.in_the_way += erased.in_the_way;
@@ -156,8 +155,7 @@ impl Store {
 impl Shared {
     /// How many of the first records may move in one transaction.
     pub(super) fn movable(&self, records: &[Record]) -> usize {
-        let is_nearly_full = Disk::of(&self.options.folder).is_ok_and(|disk| disk.free_bytes < NEARLY_FULL_BYTES);
-        let max_bytes = if is_nearly_full { MOVED_BYTES_ON_FULL_DISK } else { MOVED_BYTES };
+        let max_bytes = if self.database.is_nearly_full() { MOVED_BYTES_ON_FULL_DISK } else { MOVED_BYTES };
         let mut bytes: u64 = 0;
         let fits = |record: &&Record| {
             let is_below = bytes < max_bytes;

@@ -318,12 +318,12 @@ impl Shared {
     }
 
     async fn begin(&self) -> sqlx::Result<Writing> {
-        self.database.writer.begin().await
+        self.database.begin().await
     }
 
     /// Returns once the changes are on disk. Returns whether they have been passed on completely.
     async fn commit(&self, mut writing: Writing) -> sqlx::Result<bool> {
-        let is_settled = graph::settle(&mut writing).await?;
+        let is_settled = self.settle_in(&mut writing).await?;
         let totals = space::Totals::read(&mut writing).await?;
         // The next transaction must find the new totals, and may begin as soon as this one has ended.
         let before = std::mem::replace(&mut *self.totals.lock(), totals);
@@ -336,6 +336,11 @@ impl Shared {
         }
         crate::activity::count_commit();
         Ok(is_settled)
+    }
+
+    /// On a nearly full disk, a transaction must fit into the reserve.
+    async fn settle_in(&self, writing: &mut Writing) -> sqlx::Result<bool> {
+        graph::settle(writing, if self.database.is_nearly_full() { 0 } else { graph::SETTLED_AT_ONCE }).await
     }
 
     async fn settle(&self) -> Result<()> {

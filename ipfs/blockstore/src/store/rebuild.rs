@@ -179,7 +179,7 @@ impl Store {
         self.shared.run("give up unreadable records", work).await
     }
 
-    async fn unreadable_packs(&self) -> Result<Vec<u32>> {
+    pub(super) async fn unreadable_packs(&self) -> Result<Vec<u32>> {
         let work = async {
             places::packs_in(&mut *self.shared.database.readers.acquire().await?, PackState::Unreadable).await
         };

@@ -208,7 +208,7 @@ async fn a_wide_dag_is_described_and_released_in_steps() {
 
     let mut writing = store.shared.begin().await.unwrap();
     sqlx::query("DELETE FROM links WHERE parent < 0").execute(&mut *writing).await.unwrap();
-    assert!(!crate::graph::settle(&mut writing).await.unwrap());
+    assert!(!store.shared.settle_in(&mut writing).await.unwrap());
     let waiting = sqlx::query_scalar("SELECT count(*) FROM nodes WHERE needed AND id % 8 > 0");
     let waiting: u32 = waiting.fetch_one(&mut *writing).await.unwrap();
     assert!((1..300).contains(&waiting), "{waiting} parents are left for the next transaction");
@@ -231,7 +231,7 @@ async fn a_new_block_becomes_whole_while_a_large_dag_is_released() {
     let changes =
         "DELETE FROM links WHERE parent = -1; UPDATE nodes SET whole = 0 WHERE id = (SELECT max(id) FROM nodes)";
     sqlx::raw_sql(changes).execute(&mut *writing).await.unwrap();
-    assert!(!crate::graph::settle(&mut writing).await.unwrap());
+    assert!(!store.shared.settle_in(&mut writing).await.unwrap());
     let is_whole = sqlx::query_scalar("SELECT whole FROM nodes ORDER BY id DESC LIMIT 1");
     assert_eq!(is_whole.fetch_one(&mut *writing).await.ok(), Some(true));
 }

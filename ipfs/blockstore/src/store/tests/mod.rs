@@ -4,6 +4,7 @@ mod caching;
 mod conversion;
 mod dags;
 mod finding;
+mod full_disks;
 mod holds;
 mod model;
 mod packs;
