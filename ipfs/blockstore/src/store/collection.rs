@@ -187,7 +187,7 @@ async fn step(
 
     // SQLite has no checksums, so the counts alone must not decide.
     let garbage = garbage!(
-        "id, hash, size, place, small IS NULL AND place IS NULL, EXISTS (SELECT 1 FROM links LEFT JOIN nodes p ON p.id = parent
+        "id, hash, size, place, small IS NOT NULL, EXISTS (SELECT 1 FROM links LEFT JOIN nodes p ON p.id = parent
             WHERE child BETWEEN b.id * 8 AND b.id * 8 + 7 AND (parent < 0 OR p.needed))"
     );
     let has_expired = shared.have_rescued_expired(&mut writing, rescued).await?;
@@ -199,14 +199,16 @@ async fn step(
     let mut files = Vec::new();
     let mut records = Vec::new();
     let mut bytes = 0;
-    for (_, id, hash, size, place, is_file, is_linked) in rows {
+    let mut has_purged_rows = false;
+    for (released_at, id, hash, size, place, is_row, is_linked) in rows {
         if is_linked {
             return Err(contradiction("a needed block counts as garbage"));
         }
         let key = Key::from_bytes(hash);
-        if is_file {
+        if !is_row && place.is_none() {
             files.push(key.clone());
         }
+        has_purged_rows |= is_row && released_at == PURGED_AT;
         records.extend(place.map(Place::of_number));
         ids.push(id);
         removed.push(key);
@@ -222,8 +224,16 @@ async fn step(
     // data, which does no harm.
     let failures = shared.blocking(move |store| store.remove(&files)).await?;
     places::doom(&mut writing, &records).await?;
+    // Overwriting the data of a row needs as much space in the WAL, so only a purge does it.
+    if has_purged_rows {
+        sqlx::query("PRAGMA secure_delete = ON").execute(&mut *writing).await?;
+    }
     clear_rows(&mut writing, &ids).await?;
     shared.commit(writing).await?;
+    if has_purged_rows {
+        let finish = sqlx::query("PRAGMA secure_delete = OFF; PRAGMA wal_checkpoint(TRUNCATE)");
+        finish.execute(&shared.database.writer).await?;
+    }
     Ok(Step::Done(Collected { removed, failures }))
 }
 

@@ -226,3 +226,24 @@ async fn a_pack_that_cannot_be_erased_is_reported_and_holds_up_no_other() {
     tidy(&store).await;
     assert_eq!((has_bytes(folder.path(), &blocks[0]), store.warning()), (false, None));
 }
+
+#[tokio::test]
+async fn a_purge_overwrites_the_rows_of_earlier_formats() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks: Vec<Verified> = (0..12).map(|number| unique(number, if number < 8 { 30_000 } else { 300 })).collect();
+    pin_each(&store, &blocks).await;
+    make_old(&store, &blocks).await;
+    let (purged, kept) = each_nth(blocks[4..].to_vec(), 2);
+    unpin_each(&store, &purged).await;
+
+    store.purge(&Vec::from_iter(purged.iter().map(|block| *block.cid())), &[]).await.unwrap();
+    assert_eq!(collect(&store, Cutoff::Purged).await, purged.len());
+
+    for name in ["store.db", "store.db-wal"] {
+        let file = fs::read(folder.path().join(name)).unwrap();
+        let is_in_file = |piece: &[u8]| memchr::memmem::find(&file, piece).is_some();
+        assert!(!purged.iter().any(|block| block.data().chunks(100).any(is_in_file)), "{name}");
+    }
+    assert_eq!(count_intact(&store, &kept).await, kept.len());
+}
