@@ -1,5 +1,5 @@
-//! Reports the copies that this peer should have, but that are not complete. A caller that has the list gets only what has
-//! changed in it.
+//! Reports the copies that this peer should have, but that are not complete. A caller that has the list gets only what
+//! has changed in it.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ impl Tracker {
         let (_, is_marked) = tokio::join!(catching_up, self.mark_recorded_damage());
         let limit = if call.limit == 0 { MAX_COPIES } else { MAX_COPIES.min(call.limit as usize) };
 
-        // The writer publishes the rows, then their changes, and then the position. They are read in the opposite order.
+        // The writer publishes the rows, then their changes, and then the position. They are read in the opposite
+        // order.
         let position = *self.store.position().borrow();
         let changes = self.store.status_changes();
         let latest = StatusCursor { run: changes.run(), change: *changes.latest().borrow() };

@@ -1,6 +1,6 @@
 //! Updates the search indexes when the IPFS node goes down or comes back. This changes the status of every queued
-//! operation, or with a failed disk of every copy, without a write to the tracker's table. The indexes would not notice it
-//! otherwise.
+//! operation, or with a failed disk of every copy, without a write to the tracker's table. The indexes would not notice
+//! it otherwise.
 
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::shutdown::Shutdown;

@@ -1,5 +1,5 @@
-//! The files in which formats 1 to 3 kept blocks, spread over 32 × 32 folders. They are read and removed, but no new ones
-//! are written.
+//! The files in which formats 1 to 3 kept blocks, spread over 32 × 32 folders. They are read and removed, but no new
+//! ones are written.
 //!
 //! All functions do blocking I/O and must run on blocking threads.
 
@@ -60,7 +60,8 @@ impl Found {
     }
 }
 
-/// The unfinished blocks of earlier formats have numbers. Scratch files have a name only on file systems without unnamed files.
+/// The unfinished blocks of earlier formats have numbers. Scratch files have a name only on file systems without
+/// unnamed files.
 fn is_temporary_name(name: &str) -> bool {
     name.parse::<u64>().is_ok() || name.starts_with(".tmp")
 }

@@ -1,11 +1,11 @@
 //! The blocks and pins of the embedded IPFS node on disk. The README of this crate explains the design.
 //!
-//! Blocks are records in pack files. Their places, the links between them, and the pins are in a SQLite database. A block
-//! is kept while a pin or a hold leads to it. Every block is verified when it is read. This crate does not use
+//! Blocks are records in pack files. Their places, the links between them, and the pins are in a SQLite database. A
+//! block is kept while a pin or a hold leads to it. Every block is verified when it is read. This crate does not use
 //! the network: it reports missing and damaged blocks, and `ipfs-node` replaces them.
 //!
-//! Earlier formats kept large blocks in files (`files.rs`), and small ones in the database. `salvage/` reads those from a
-//! damaged database.
+//! Earlier formats kept large blocks in files (`files.rs`), and small ones in the database. `salvage/` reads those from
+//! a damaged database.
 
 mod activity;
 mod cache;

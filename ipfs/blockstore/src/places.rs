@@ -1,7 +1,7 @@
 //! What the index knows about the packs. All functions run in the caller's transaction.
 //!
-//! A block names its place, and the table `records` names the block at each place, so that one wrong value cannot make the
-//! store erase a block. The table `doomed` has the ranges that must still be erased.
+//! A block names its place, and the table `records` names the block at each place, so that one wrong value cannot make
+//! the store erase a block. The table `doomed` has the ranges that must still be erased.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -10,8 +10,8 @@
 //! | | the key |
 //! | 8 | a checksum of the record's offset and of all these fields |
 //!
-//! The data follows. The marker is random and never leaves the disk, and the offset tells a record from a copy of it. So
-//! no content can pass for a record, not even a pack of the same store.
+//! The data follows. The marker is random and never leaves the disk, and the offset tells a record from a copy of it.
+//! So no content can pass for a record, not even a pack of the same store.
 
 use crate::key::{Checksum, Key};
 
@@ -102,8 +102,8 @@ impl Entry {
     }
 }
 
-/// Returns the record with the table of `entries`, for the offset `start`. Its data is the offset and the header of each
-/// entry, and then `start`, so that the end of a file leads to it. Offsets have 4 bytes.
+/// Returns the record with the table of `entries`, for the offset `start`. Its data is the offset and the header of
+/// each entry, and then `start`, so that the end of a file leads to it. Offsets have 4 bytes.
 pub fn encode_table(entries: &[Entry], marker: u64, start: u64) -> Vec<u8> {
     let mut data = Vec::new();
     for entry in entries {

@@ -151,8 +151,8 @@ impl Store {
         self.shared.run("remove a folder", self.shared.blocking(prune)).await
     }
 
-    /// Moves the small ones of these files into packs, deletes those whose blocks are there, and records the others. Returns the number of files that
-    /// were unknown.
+    /// Moves the small ones of these files into packs, deletes those whose blocks are there, and records the others.
+    /// Returns the number of files that were unknown.
     async fn adopt_some(&self, keys: &[Key], released_at: i64) -> Result<u64> {
         let unknown = self.shared.run("look up files", self.unknown_files(keys)).await?;
         if unknown.is_empty() {

@@ -1,5 +1,5 @@
-//! Gives blocks their places. Whoever adds, moves or removes a block has the [`Placing`], so the index is not locked while
-//! a disk writes.
+//! Gives blocks their places. Whoever adds, moves or removes a block has the [`Placing`], so the index is not locked
+//! while a disk writes.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ pub(super) struct Placing<'a> {
     pub open: MutexGuard<'a, Option<OpenPack>>,
 }
 
-/// Records that are on disk, but not in the index. If this is dropped, their pack takes no more, and they are indexed like
-/// those that a crash has left.
+/// Records that are on disk, but not in the index. If this is dropped, their pack takes no more, and they are indexed
+/// like those that a crash has left.
 pub(super) struct Appended {
     /// The place and the length of each record.
     pub records: Vec<(Place, u64)>,

@@ -170,6 +170,8 @@ async fn step(
     limit: u32,
     max_bytes: u64,
 ) -> sqlx::Result<Step> {
+    type Columns = (i64, i64, Vec<u8>, u64, Option<i64>, bool, bool);
+
     let _placing = shared.placing().await;
     let mut writing = shared.begin().await?;
     let unread = "SELECT EXISTS (SELECT 1 FROM nodes INDEXED BY to_read WHERE state = 1 AND needed AND parsed = 0)";
@@ -192,7 +194,7 @@ async fn step(
     );
     let has_expired = shared.have_rescued_expired(&mut writing, rescued).await?;
     let query = sqlx::query_as(garbage).bind(cutoff.time(shared.clock.time())).bind(has_expired).bind(limit);
-    let rows: Vec<(i64, i64, Vec<u8>, u64, Option<i64>, bool, bool)> = query.fetch_all(&mut *writing).await?;
+    let rows: Vec<Columns> = query.fetch_all(&mut *writing).await?;
 
     let mut ids = Vec::new();
     let mut removed = Vec::new();

@@ -1,5 +1,5 @@
-//! Frees the space of sparse packs: those on a file system without holes, and those with much padding. The blocks at the
-//! end of a pack move first, and the file shrinks after each step, so compaction needs hardly any free space.
+//! Frees the space of sparse packs: those on a file system without holes, and those with much padding. The blocks at
+//! the end of a pack move first, and the file shrinks after each step, so compaction needs hardly any free space.
 
 use pinfold_base::disk::Disk;
 use pinfold_base::worker::Run;
@@ -54,8 +54,8 @@ impl Store {
         Ok(())
     }
 
-    /// Without holes, erasing frees nothing, but the neighbours need new space. If that may run out, the pack shrinks from its
-    /// end instead, until the ranges are gone.
+    /// Without holes, erasing frees nothing, but the neighbours need new space. If that may run out, the pack shrinks
+    /// from its end instead, until the ranges are gone.
     pub(super) async fn erase_or_compact(&self, doomed: Doomed) -> Result<Erased> {
         let Doomed { pack, ranges, .. } = doomed;
         let shared = &self.shared;
@@ -121,7 +121,8 @@ impl Store {
         self.shared.run("measure a pack", work).await
     }
 
-    /// Moves some blocks from the end of a closed pack. Returns their number, or `None` if the pack is gone, or cannot shrink.
+    /// Moves some blocks from the end of a closed pack. Returns their number, or `None` if the pack is gone, or cannot
+    /// shrink.
     async fn shorten(&self, pack: u32) -> Result<Option<u64>> {
         let shared = &self.shared;
         let before = self.length_of(pack).await?;

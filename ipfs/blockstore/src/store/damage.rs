@@ -149,8 +149,8 @@ impl Store {
         Ok(cids.iter().filter_map(|cid| cid_from_bytes(cid).ok()).collect())
     }
 
-    /// Looks for vanished files and packs among some of the blocks that follow the position `after`. Returns the position to
-    /// continue from and the number of files, or `None` at the end.
+    /// Looks for vanished files and packs among some of the blocks that follow the position `after`. Returns the
+    /// position to continue from and the number of files, or `None` at the end.
     pub async fn find_missing_after(&self, after: i64) -> Result<Option<(i64, u64)>> {
         let searched = self.shared.run("look for missing files", self.search_files(after)).await;
         let Some(searched) = searched.inspect_err(|_| self.report_unrecorded_damage())? else { return Ok(None) };

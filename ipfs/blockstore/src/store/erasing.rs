@@ -1,5 +1,5 @@
-//! Erases the records that no block names any more. The records that share pages with them move first, so no page with a
-//! needed record is ever written, and no byte of a removed block stays.
+//! Erases the records that no block names any more. The records that share pages with them move first, so no page with
+//! a needed record is ever written, and no byte of a removed block stays.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::packs::{CELL_BYTES, NewRecord, PAGE_BYTES, Place};
 use crate::places::{self, Record};
 use crate::{Result, StoreError};
 
-/// Approximate limits on the records that move in one transaction. On a nearly full disk, they must fit into the reserve.
+/// Approximate limits on the records that move in one transaction. On a nearly full disk, they must fit into the
+/// reserve.
 const MOVED_BYTES: u64 = 8 * 1024 * 1024;
 const MOVED_BYTES_ON_FULL_DISK: u64 = 512 * 1024;
 pub(super) const MOVED_RECORDS: usize = 2048;
@@ -41,8 +42,8 @@ struct Neighbour {
 }
 
 impl Store {
-    /// Erases what has been removed, also before a crash. When this returns, that is on disk. If a pack fails, this goes on
-    /// with the others. What stays causes a [`warning`](Store::warning).
+    /// Erases what has been removed, also before a crash. When this returns, that is on disk. If a pack fails, this
+    /// goes on with the others. What stays causes a [`warning`](Store::warning).
     pub async fn erase_removed(&self) -> Result<Erased> {
         let mut total = Erased::default();
         let mut outcome = Ok(());

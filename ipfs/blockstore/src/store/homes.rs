@@ -102,8 +102,8 @@ pub(super) async fn places_of<'a>(
 }
 
 impl Store {
-    /// Leaves out the blocks that have moved or gone since their places were read. Readers take no lock, so they may find
-    /// such a place erased.
+    /// Leaves out the blocks that have moved or gone since their places were read. Readers take no lock, so they may
+    /// find such a place erased.
     pub(super) async fn without_moved(&self, suspects: Vec<Suspect>) -> Result<Vec<(Key, String)>> {
         if suspects.is_empty() {
             return Ok(Vec::new());

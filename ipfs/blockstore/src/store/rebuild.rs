@@ -137,8 +137,8 @@ impl Store {
         Ok(())
     }
 
-    /// Looks into the [`remains`](Store::remains) and unreadable packs again if a pin lacks a block, because the disk may
-    /// have recovered, and because 0.3.0 has left more there.
+    /// Looks into the [`remains`](Store::remains) and unreadable packs again if a pin lacks a block, because the disk
+    /// may have recovered, and because 0.3.0 has left more there.
     pub async fn search_remains(&self, run: &mut Run) -> Result<()> {
         let remains = self.remains();
         let packs = self.unreadable_packs().await?;
@@ -156,8 +156,8 @@ impl Store {
         Ok(())
     }
 
-    /// Lets the unreadable parts of packs be erased, after a last attempt to read them, unless a pin lacks a block. Call
-    /// this only when all pins are back.
+    /// Lets the unreadable parts of packs be erased, after a last attempt to read them, unless a pin lacks a block.
+    /// Call this only when all pins are back.
     pub async fn give_up_unreadable(&self, run: &mut Run) -> Result<()> {
         let packs = self.unreadable_packs().await?;
         if packs.is_empty() || self.adoption().is_some() || self.lacks_blocks().await? {

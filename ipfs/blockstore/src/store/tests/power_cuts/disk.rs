@@ -1,5 +1,5 @@
-//! A disk that loses, tears and reorders what has not been synced, and that can refuse writes. `intercept.c` tells it of
-//! every write and sync of this process, including those of SQLite.
+//! A disk that loses, tears and reorders what has not been synced, and that can refuse writes. `intercept.c` tells it
+//! of every write and sync of this process, including those of SQLite.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

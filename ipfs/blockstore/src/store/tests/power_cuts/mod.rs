@@ -1,5 +1,5 @@
-//! Runs random operations on a disk that loses its power or refuses a write at a random moment, and compares the store with
-//! what it has acknowledged. `PINFOLD_POWER_CUT_STEPS` sets the number of operations.
+//! Runs random operations on a disk that loses its power or refuses a write at a random moment, and compares the store
+//! with what it has acknowledged. `PINFOLD_POWER_CUT_STEPS` sets the number of operations.
 
 mod disk;
 
