@@ -23,13 +23,13 @@ use crate::places::{self, Record};
 use crate::{Result, StoreError};
 
 /// Maximum size of the blocks that are queued or being written. When it is reached, callers wait.
-pub(super) const QUEUED_BYTES: usize = 24 * 1024 * 1024;
+pub(super) const QUEUED_BYTES: usize = 32 * 1024 * 1024;
 /// Approximate memory of a block without its data.
 const ROW_BYTES: usize = 256;
 /// Blocks up to this size are prepared in less time than the switch to another thread would take.
 const QUICK_BYTES: usize = 16 * 1024;
 /// Approximate limits of one transaction. Blocks and links count as rows. Every other change waits until it has ended.
-const BATCH_BYTES: usize = 8 * 1024 * 1024;
+const BATCH_BYTES: usize = 16 * 1024 * 1024;
 const BATCH_ROWS: usize = 2048;
 /// Approximate maximum number of rows in a group, and the number up to which it passes larger ones.
 const GROUP_ROWS: usize = 512;
