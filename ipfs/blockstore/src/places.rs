@@ -49,15 +49,22 @@ fn number(pack: u32, offset: u64) -> i64 {
     Place { pack, offset }.number()
 }
 
-/// Adds records of the pack of `end`. The index has all its records before that place.
-pub async fn add(connection: &mut SqliteConnection, packs: &Packs, records: &[Record], end: Place) -> sqlx::Result<()> {
+/// Adds records of a pack. The index has all its records before the offset `indexed`, which is `None` for a pack that it
+/// has not seen being written.
+pub async fn add(
+    connection: &mut SqliteConnection,
+    packs: &Packs,
+    pack: u32,
+    records: &[Record],
+    indexed: Option<u64>,
+) -> sqlx::Result<()> {
     let rows: Vec<_> =
         records.iter().map(|record| json!([record.place.number(), record.length, record.block])).collect();
     let insert = "INSERT INTO records SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?);
-        INSERT INTO packs VALUES (?, ?, ?, 0) ON CONFLICT DO UPDATE SET indexed = max(indexed, excluded.indexed)";
-    let marker = packs.marker(end.pack).unwrap_or_default().cast_signed();
+        INSERT INTO packs VALUES (?, ?, ?, 0) ON CONFLICT DO UPDATE SET indexed = ifnull(excluded.indexed, indexed)";
+    let marker = packs.marker(pack).unwrap_or_default().cast_signed();
     let query = sqlx::query(insert).bind(json!(rows).to_string());
-    query.bind(end.pack).bind(marker).bind(end.offset.cast_signed()).execute(connection).await?;
+    query.bind(pack).bind(marker).bind(indexed.map(u64::cast_signed)).execute(connection).await?;
     Ok(())
 }
 
@@ -138,6 +145,14 @@ pub async fn last_records(connection: &mut SqliteConnection, pack: u32, limit: u
     let query = sqlx::query_as("SELECT * FROM records WHERE place BETWEEN ? AND ? ORDER BY place DESC LIMIT +?");
     let query = query.bind(number(pack, 0)).bind(number(pack, Place::MAX_OFFSET)).bind(limit);
     Ok(query.fetch_all(connection).await?.into_iter().map(Record::of).collect())
+}
+
+/// The offset at which the pages of the last damaged block of a pack end, or 0.
+pub async fn end_of_damage(connection: &mut SqliteConnection, pack: u32) -> sqlx::Result<u64> {
+    let query = "SELECT r.* FROM records r CROSS JOIN blocks b ON b.id = r.block
+        WHERE r.place BETWEEN ? AND ? AND b.damaged ORDER BY r.place DESC LIMIT 1";
+    let query = sqlx::query_as(query).bind(number(pack, 0)).bind(number(pack, Place::MAX_OFFSET));
+    Ok(query.fetch_optional(connection).await?.map_or(0, |row| Record::of(row).pages().end))
 }
 
 /// The length of all records of a pack.

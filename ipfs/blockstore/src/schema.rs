@@ -107,7 +107,7 @@ PRAGMA user_version = 4;
 macro_rules! packs_tables {
     () => {
         "
-CREATE TABLE packs (id INTEGER PRIMARY KEY, marker INTEGER NOT NULL, indexed INTEGER NOT NULL, state INTEGER NOT NULL);
+CREATE TABLE packs (id INTEGER PRIMARY KEY, marker INTEGER NOT NULL, indexed INTEGER, state INTEGER NOT NULL);
 CREATE TABLE records (place INTEGER PRIMARY KEY, length INTEGER NOT NULL, block INTEGER NOT NULL);
 CREATE TABLE doomed (place INTEGER PRIMARY KEY, length INTEGER NOT NULL);
 "

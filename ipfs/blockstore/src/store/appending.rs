@@ -8,6 +8,7 @@ use tokio::sync::MutexGuard;
 use super::Shared;
 use crate::packs::record::header_bytes;
 use crate::packs::{NewRecord, OpenPack, Place};
+use crate::places;
 
 /// The right to change where blocks are. Take it before the connection for writing, and never drop it while a thread
 /// works for it.
@@ -60,16 +61,22 @@ impl Placing<'_> {
         let lengths: Vec<u64> =
             records.iter().map(|record| header_bytes(&record.key) + record.data.len() as u64).collect();
         let open = self.open.take();
-        let append = move |shared: &Shared| {
-            let pack = match open {
-                Some(pack) if pack.takes_more() => pack,
-                full => {
-                    shared.finish_pack(full);
-                    shared.packs.create()?
-                }
-            };
-            pack.append(&records).inspect_err(|_| shared.untidy.notify_one())
+        let choose = move |shared: &Shared| match open {
+            Some(pack) if pack.takes_more() => Ok(pack),
+            full => {
+                shared.finish_pack(full);
+                shared.packs.create()
+            }
         };
+        let pack = shared.in_thread(choose).await?;
+        if let Place { pack, offset: 0 } = pack.end() {
+            // After a crash, this tells the pack from one that somebody has copied into the folder.
+            let announce = async {
+                places::add(&mut *shared.database.writer.acquire().await?, &shared.packs, pack, &[], Some(0)).await
+            };
+            announce.await.inspect_err(|_| shared.untidy.notify_one())?;
+        }
+        let append = move |shared: &Shared| pack.append(&records).inspect_err(|_| shared.untidy.notify_one());
         let (pack, places) = shared.in_thread(append).await?;
         Ok(Appended { records: places.into_iter().zip(lengths).collect(), pack: Some(pack), shared })
     }

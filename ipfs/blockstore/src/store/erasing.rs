@@ -222,7 +222,7 @@ async fn write_copies(
 
     let mut writing = shared.begin().await?;
     places::doom(&mut writing, &Vec::from_iter(old.iter().map(|record| record.place))).await?;
-    places::add(&mut writing, &shared.packs, &new, end).await?;
+    places::add(&mut writing, &shared.packs, end.pack, &new, Some(end.offset)).await?;
     let rows: Vec<_> = new.iter().map(|record| (record.block, record.place.number())).collect();
     let update = "UPDATE blocks SET place = j.value ->> 1 FROM json_each(?) j WHERE blocks.id = j.value ->> 0";
     for_list(&mut writing, update, &json!(rows).to_string()).await?;

@@ -27,7 +27,7 @@ const AT_ONCE: usize = 2048;
 enum Part {
     /// The records from this offset on were never acknowledged, or their transactions are lost. They may be torn.
     Tail(u64),
-    /// The index has been lost. Only the headers are read, and nothing is given up.
+    /// The index has been lost, or the pack has been copied in. Only the headers are read, and nothing is given up.
     All,
 }
 
@@ -43,13 +43,8 @@ impl Store {
     /// Indexes and closes all packs that take no more records.
     pub(super) async fn index_packs(&self, mut run: Option<&mut Run>) -> Result<()> {
         let _turn = self.shared.indexing.lock().await;
-        let is_rebuilding = self.is_rebuilding();
         for (pack, indexed) in self.shared.run("list packs", self.unclosed_packs()).await? {
-            let part = match indexed {
-                0 if is_rebuilding => Part::All,
-                offset => Part::Tail(offset),
-            };
-            self.index_pack(pack, part, run.as_deref_mut()).await?;
+            self.index_pack(pack, indexed.map_or(Part::All, Part::Tail), run.as_deref_mut()).await?;
         }
         self.shared.has_unindexed_packs.store(false, Ordering::Relaxed);
         Ok(())
@@ -64,12 +59,12 @@ impl Store {
         Ok(())
     }
 
-    /// Each pack comes with the offset up to which it is indexed.
-    async fn unclosed_packs(&self) -> sqlx::Result<BTreeMap<u32, u64>> {
+    /// Each pack comes with the offset up to which it is indexed, if this index has seen it being written.
+    async fn unclosed_packs(&self) -> sqlx::Result<BTreeMap<u32, Option<u64>>> {
         let placing = self.shared.placing().await;
-        let mut packs: BTreeMap<u32, u64> = self.shared.packs.ids().into_iter().map(|id| (id, 0)).collect();
+        let mut packs: BTreeMap<u32, Option<u64>> = self.shared.packs.ids().into_iter().map(|id| (id, None)).collect();
         let query = sqlx::query_as("SELECT id, indexed, state FROM packs");
-        let rows: Vec<(u32, u64, u8)> = query.fetch_all(&self.shared.database.writer).await?;
+        let rows: Vec<(u32, Option<u64>, u8)> = query.fetch_all(&self.shared.database.writer).await?;
         for (id, indexed, state) in rows {
             if state == 0 {
                 packs.insert(id, indexed);
@@ -102,7 +97,7 @@ impl Store {
 
         let close = async {
             let mut writing = self.shared.begin().await?;
-            places::add(&mut writing, &self.shared.packs, &[], Place { pack, offset: 0 }).await?;
+            places::add(&mut writing, &self.shared.packs, pack, &[], None).await?;
             places::doom_ranges(&mut writing, pack, &contents.waste).await?;
             let state = if contents.has_unreadable { PackState::Unreadable } else { PackState::Changed };
             places::set_state(&mut writing, pack, state).await?;
@@ -167,7 +162,10 @@ impl Store {
             .bind(is_removed)
             .execute(&mut *writing)
             .await?;
-        places::add(&mut writing, &self.shared.packs, &records, Place { pack, offset: 0 }).await?;
+        if released_at == RESCUED_AT && !records.is_empty() && !self.is_rebuilding() {
+            self.shared.hold_rescued(&mut writing).await?;
+        }
+        places::add(&mut writing, &self.shared.packs, pack, &records, None).await?;
         self.shared.commit(writing).await?;
         Ok(twins)
     }

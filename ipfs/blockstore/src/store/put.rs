@@ -274,7 +274,8 @@ async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx::Result<()>
         FROM json_each(?) j WHERE blocks.id = j.value ->> 0";
     sqlx::query(update).bind(list(&ids)).bind(now()).bind(json!(rows).to_string()).execute(&mut *writing).await?;
     if let Some(end) = appended.end() {
-        places::add(&mut writing, &shared.packs, &Vec::from_iter(records.into_values()), end).await?;
+        let records = Vec::from_iter(records.into_values());
+        places::add(&mut writing, &shared.packs, end.pack, &records, Some(end.offset)).await?;
     }
     let added = arrivals.len().saturating_sub(stored.len());
     shared.merging.advance(&mut writing, added as u64, shared.usage().blocks).await?;

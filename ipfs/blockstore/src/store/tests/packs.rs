@@ -122,13 +122,8 @@ async fn a_deleted_pack_is_noticed_and_takes_no_more_blocks() {
 #[tokio::test]
 async fn a_pack_with_the_number_of_another_is_adopted_and_not_erased_in_its_place() {
     for is_own_pack_deleted in [false, true] {
-        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let (own, foreign) = (mixed(0..8), mixed(8..32));
-        for (folder, blocks) in folders.iter().zip([&own, &foreign]) {
-            let store = open(folder).await;
-            pin_each(&store, blocks).await;
-            store.close().await;
-        }
+        let folders = [store_with(&own).await, store_with(&foreign).await];
         if is_own_pack_deleted {
             fs::remove_file(&pack_files(folders[0].path())[0]).unwrap();
         }
@@ -246,4 +241,25 @@ async fn a_purge_overwrites_the_rows_of_earlier_formats() {
         assert!(!purged.iter().any(|block| block.data().chunks(100).any(is_in_file)), "{name}");
     }
     assert_eq!(count_intact(&store, &kept).await, kept.len());
+}
+
+/// Returns a closed store whose only pack has these blocks.
+async fn store_with(blocks: &[Verified]) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    pin_each(&store, blocks).await;
+    store.close().await;
+    folder
+}
+
+#[tokio::test]
+async fn the_blocks_of_a_pack_that_is_copied_in_count_as_rescued() {
+    let blocks = mixed(0..8);
+    let (source, target) = (store_with(&blocks).await, store_with(&mixed(8..9)).await);
+    let file = &pack_files(source.path())[0];
+    fs::copy(file, target.path().join(PACKS).join(file.file_name().unwrap())).unwrap();
+
+    let store = open(&target).await;
+
+    assert_eq!((collect(&store, Cutoff::Age(0)).await, count_intact(&store, &blocks).await), (0, blocks.len()));
 }
