@@ -8,11 +8,12 @@ pub mod record;
 pub mod scan;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -126,7 +127,15 @@ impl Packs {
         let mut known = self.known.lock();
         let mut files = std::mem::take(&mut known.namesakes);
         files.extend(std::mem::take(&mut known.markers));
+        files.sort_by_key(|(id, marker)| indexed.get(id) != Some(marker));
+        let mut seen = HashSet::new();
         for (id, marker) in files {
+            // The records under a second name of a file would count as spare copies, and be erased.
+            let file = self.folder.join(name(id, marker)).metadata();
+            if file.is_ok_and(|file| !seen.insert((marker, file.dev(), file.ino()))) {
+                tracing::warn!(file = name(id, marker), "ignoring a link to another pack; delete the link");
+                continue;
+            }
             let owner = indexed.get(&id).or(known.markers.get(&id));
             if owner.is_none_or(|owner| *owner == marker) {
                 known.markers.insert(id, marker);

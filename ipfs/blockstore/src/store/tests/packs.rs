@@ -263,3 +263,17 @@ async fn the_blocks_of_a_pack_that_is_copied_in_count_as_rescued() {
 
     assert_eq!((collect(&store, Cutoff::Age(0)).await, count_intact(&store, &blocks).await), (0, blocks.len()));
 }
+
+#[tokio::test]
+async fn a_second_name_of_a_pack_is_no_second_copy() {
+    let blocks = mixed(0..8);
+    let folder = store_with(&blocks).await;
+    let file = &pack_files(folder.path())[0];
+    let name = file.file_name().unwrap().to_str().unwrap().replace("00000001-", "00000007-");
+    fs::hard_link(file, file.with_file_name(name)).unwrap();
+
+    let store = open(&folder).await;
+    tidy(&store).await;
+
+    assert_eq!(count_intact(&store, &blocks).await, blocks.len());
+}
