@@ -7,7 +7,7 @@ use pinfold_base::worker::Run;
 use super::erasing::{Erased, MOVED_RECORDS};
 use super::{Shared, Store, to_the_end};
 use crate::Result;
-use crate::packs::{Pack, Place, page_down};
+use crate::packs::{CELL_BYTES, Pack, Place, page_down};
 use crate::places::{self, Doomed, PackState};
 
 /// A pack is sparse if its waste exceeds the length of its records divided by this number, plus one of these lengths.
@@ -17,6 +17,8 @@ const ALLOWED_WASTE_BYTES: u64 = 64 * 1024;
 const ALLOWED_WASTE_BYTES_WHILE_OPEN: u64 = 4 * 1024 * 1024;
 /// With this much free space, all blocks of a pack can move without filling the disk.
 const ROOM_FOR_NEIGHBOURS_BYTES: u64 = 384 * 1024 * 1024;
+/// The free space that moving neighbours must leave on a file system without holes.
+const SPARE_BYTES: u64 = 8 * 1024 * 1024;
 
 impl Store {
     /// Waits until [`tidy_packs`](Store::tidy_packs) may have work. Only one task may wait.
@@ -59,9 +61,9 @@ impl Store {
     pub(super) async fn erase_or_compact(&self, doomed: Doomed) -> Result<Erased> {
         let Doomed { pack, ranges, .. } = doomed;
         let shared = &self.shared;
-        let is_tight = Disk::of(&shared.options.folder).is_ok_and(|disk| disk.free_bytes < ROOM_FOR_NEIGHBOURS_BYTES);
+        let free_bytes = || Disk::of(&shared.options.folder).map_or(u64::MAX, |disk| disk.free_bytes);
         let lacks_holes = shared.in_thread(move |shared| shared.packs.lacks_holes(pack));
-        if !is_tight || !shared.run("erase blocks", lacks_holes).await? {
+        if free_bytes() >= ROOM_FOR_NEIGHBOURS_BYTES || !shared.run("erase blocks", lacks_holes).await? {
             return self.erase(pack, ranges).await;
         }
 
@@ -85,12 +87,14 @@ impl Store {
             let Some(moved) = self.shorten(pack).await? else { break };
             erased.moved += moved;
         }
-        if self.length_of(pack).await? > start {
-            erased.in_the_way = 1;
-            return Ok(erased);
+
+        // A damaged block keeps the pack from shrinking. Each range may have a cell of neighbours at both ends.
+        let needed_bytes = ranges.len() as u64 * 4 * CELL_BYTES + SPARE_BYTES;
+        if self.length_of(pack).await? > start && free_bytes() < needed_bytes {
+            return Ok(Erased { in_the_way: 1, ..erased });
         }
-        // This only lets the index forget ranges that were beyond the end already.
-        self.erase(pack, ranges).await.map(|_| erased)
+        let rest = self.erase(pack, ranges).await?;
+        Ok(Erased { moved: erased.moved + rest.moved, ..rest })
     }
 
     async fn length_of(&self, pack: u32) -> Result<u64> {
@@ -127,11 +131,15 @@ impl Store {
         let shared = &self.shared;
         let before = self.length_of(pack).await?;
         let work = async {
-            places::last_records(&mut *shared.database.readers.acquire().await?, pack, MOVED_RECORDS as u32 + 1).await
+            let mut connection = shared.database.readers.acquire().await?;
+            let last = places::last_records(&mut connection, pack, MOVED_RECORDS as u32 + 1).await?;
+            Ok((last, places::end_of_damage(&mut connection, pack).await?))
         };
-        let last = shared.run("look up a pack", work).await?;
+        let (last, end_of_damage) = shared.run("look up a pack", work).await?;
         let moving = shared.movable(&last);
         let start = if moving == last.len() { 0 } else { page_down(last[moving - 1].place.offset) };
+        // Moving the blocks before a damaged one would free nothing.
+        let start = start.max(end_of_damage);
 
         let erased = self.erase(pack, Vec::from_iter(Some(start..Place::MAX_OFFSET))).await?;
         let after = self.length_of(pack).await?;

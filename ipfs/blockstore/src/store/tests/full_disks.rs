@@ -112,3 +112,23 @@ async fn an_empty_file_is_no_reserve() {
     open(&folder).await;
     assert_eq!(reserve.metadata().unwrap().len(), 4 * MIB);
 }
+
+#[tokio::test]
+async fn a_damaged_block_at_the_end_of_a_pack_neither_stops_the_erasing_nor_fills_the_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(_disk) = mount(&folder, "60m") else { return };
+    let store = open_with(&folder, false).await;
+    let blocks: Vec<Verified> = (0..100).map(|number| unique(number, 100_000)).collect();
+    pin_each(&store, &blocks).await;
+    damage(&store, &blocks[99], false).await;
+    assert_eq!(scrub(&store).await, 1);
+    unpin_each(&store, &blocks[..30]).await;
+    let before = free_bytes(&folder);
+
+    for _ in 0..5 {
+        free(&store).await;
+    }
+
+    assert!(!has_bytes(folder.path(), &blocks[0]));
+    assert!(free_bytes(&folder) + MIB > before, "{before}, {}", free_bytes(&folder));
+}
