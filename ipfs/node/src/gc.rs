@@ -118,7 +118,7 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
         store.purge(roots, spared).await?;
     }
     store.settle().await?;
-    if !store.has_garbage(Cutoff::Age(0), Rescued::Release).await? {
+    if !store.has_garbage(Cutoff::Age(0), Rescued::Release).await? && !store.has_rescued().await? {
         return Ok(());
     }
 
@@ -131,7 +131,8 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
     };
     protection.renew(inner).await?;
     store.audit().await?;
-    if protection.rescued == Rescued::Release {
+    let is_urgent = !matches!(goal, Goal::Due) || store.shortage() > 0;
+    if is_urgent && protection.rescued == Rescued::Release {
         store.give_up_unreadable(run).await?;
     }
 

@@ -92,9 +92,10 @@ impl Store {
         self.shared.run("look for garbage", work).await
     }
 
-    /// Whether a rebuild has found blocks that no pin has needed since.
+    /// Whether a rebuild has found blocks that no pin has needed since, or parts of packs that it cannot read.
     pub async fn has_rescued(&self) -> Result<bool> {
-        let query = "SELECT EXISTS (SELECT 1 FROM blocks INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at = ?)";
+        let query = "SELECT EXISTS (SELECT 1 FROM blocks INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at = ?)
+            OR EXISTS (SELECT 1 FROM packs WHERE state = 3)";
         let query = sqlx::query_scalar(query).bind(RESCUED_AT).fetch_one(&self.shared.database.readers);
         self.shared.run("look for garbage", query).await
     }

@@ -165,6 +165,9 @@ impl Store {
         }
         self.hold_rescued().await?;
         self.index_unreadable_packs(&packs, run).await?;
+        if self.lacks_blocks().await? {
+            return Ok(());
+        }
 
         let packs = self.unreadable_packs().await?;
         let work = async {

@@ -188,6 +188,7 @@ async fn what_a_rebuild_cannot_read_goes_when_no_pin_lacks_a_block() {
     store.pin_started(lost[0].cid(), PinMode::Recursive).await.unwrap();
 
     for is_lacking in [true, false] {
+        assert!(store.has_rescued().await.unwrap());
         store.give_up_unreadable(&mut Worker::in_steps("collection", "block").begin().await).await.unwrap();
         tidy(&store).await;
         assert_eq!((has_bytes(image.path(), &lost[0]), count_intact(&store, &kept).await), (is_lacking, 1));
