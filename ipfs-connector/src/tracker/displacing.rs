@@ -11,12 +11,16 @@ use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::consensus::space_client::SpaceClient;
 use pinfold_proto::consensus::{Consistency, DecideCall, DisplaceCall, GetCall, HoldOfUpload, decide_call};
+use tokio::time::{Instant, sleep};
 
 use super::worker::Worker;
 use crate::error::Result;
 use crate::hold_table::{Table, hold_of_upload};
 
 const DEADLINE: Duration = Duration::from_secs(20);
+/// Maximum time to wait until this peer knows the records of its newest uploads. It asks for them every second.
+const CONFIRMATION_DEADLINE: Duration = Duration::from_secs(3);
+const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of holds in one offer.
 const MAX_OFFERED: usize = 20_000;
 /// The marks in the store with the size of what has been displaced, and the Unix time at which that last happened.
@@ -28,7 +32,7 @@ const REMEMBERED_SECONDS: i64 = 7 * 24 * 3600;
 /// Returns whether uploads have ended. They may have freed too little, because others share their blocks.
 pub(super) async fn make_room(worker: &Worker, cid: &Cid) -> Result<bool> {
     let Some(node) = worker.holds.embedded() else { return Ok(false) };
-    if !worker.holds.stages().await?.contains(&Stage::Recorded) {
+    if !stages_after_confirmation(&worker.holds).await?.contains(&Stage::Recorded) {
         return Ok(false);
     }
     // The tracker's table does not have the sizes of pins.
@@ -51,6 +55,19 @@ pub(super) async fn make_room(worker: &Worker, cid: &Cid) -> Result<bool> {
     call("free space for a pin", DEADLINE, SpaceClient::new(worker.consensus.clone()).decide(offer)).await?;
     end_displaced(&worker.holds, &ids).await?;
     Ok(!ids.is_empty())
+}
+
+/// Only a hold with a known record can be offered.
+async fn stages_after_confirmation(table: &Table) -> Result<Vec<Stage>> {
+    let deadline = Instant::now() + CONFIRMATION_DEADLINE;
+    loop {
+        let stages = table.stages().await?;
+        let are_confirmed = !stages.contains(&Stage::Provisional) && !stages.contains(&Stage::Unconfirmed);
+        if are_confirmed || Instant::now() >= deadline {
+            return Ok(stages);
+        }
+        sleep(CONFIRMATION_POLL_INTERVAL).await;
+    }
 }
 
 /// Chooses the oldest uploads that free `lack` bytes together, without those that the others make unnecessary. `sizes`

@@ -87,13 +87,14 @@ async fn a_pin_displaces_the_oldest_upload_only_if_its_minimum_needs_that() {
     let parts = [Part::file("f", &pinned)];
     rpc.send(&format!("add?wrap-with-directory=true&{on_first}"), &parts).await;
     let frees_too_little = records(&cluster).await.remove(0);
-    let old = rpc.add(&on_first, 1, 8 * MB).await.unwrap();
-    let new = rpc.add(&on_first, 2, 8 * MB).await.unwrap();
-    assert!(records(&cluster).await.iter().all(|record| record["peers"][0] == cluster.peer(0).peer_id.to_string()));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, content::bytes(3, 7 * MB)).unwrap();
     let added = ctl(&cluster, 1, &["add", "--wait", "--local", "-Q", file.path().to_str().unwrap()], "").await;
     let cid = added.trim();
+    // The pin follows so soon that the peer has not heard of the records of these uploads yet.
+    let old = rpc.add(&on_first, 1, 8 * MB).await.unwrap();
+    let new = rpc.add(&on_first, 2, 8 * MB).await.unwrap();
+    assert!(records(&cluster).await.iter().all(|record| record["peers"][0] == cluster.peer(0).peer_id.to_string()));
     assert!(rpc.has(&old).await && rpc.has(&new).await);
 
     let (code, _, notes) = cluster.run_ctl(0, &["pin", "add", "--wait", "--replication=2", cid]).await;
