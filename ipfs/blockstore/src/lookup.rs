@@ -5,12 +5,11 @@
 //! The blocks of format 2 stay in the index that they had.
 
 use std::borrow::Borrow;
-use std::collections::HashMap;
 
 use parking_lot::Mutex;
-use serde_json::json;
 use sqlx::SqliteConnection;
 
+use crate::graph::to_json;
 use crate::key::{Key, SHORT_BYTES};
 
 /// Number of different short keys.
@@ -41,51 +40,7 @@ pub(crate) use block_id;
 
 /// A list for [`block_id`].
 pub fn key_list(keys: impl IntoIterator<Item = impl Borrow<Key>>) -> String {
-    json!(keys.into_iter().map(|key| key.borrow().for_lookup()).collect::<Vec<_>>()).to_string()
-}
-
-/// A statement that creates the rows of which [`number_blocks`] has returned a list.
-macro_rules! insert_blocks {
-    () => {
-        "INSERT INTO blocks (id, short_key, hash)
-            SELECT value ->> 0, unhex(substr(value ->> 1, 1, 12)), unhex(substr(value ->> 1, 13)) FROM json_each(?);"
-    };
-}
-pub(crate) use insert_blocks;
-
-/// Returns the IDs of blocks, and creates the rows that do not exist. The caller must store or link these blocks.
-pub async fn block_ids(connection: &mut SqliteConnection, keys: &[&Key]) -> sqlx::Result<Vec<i64>> {
-    let (ids, new_rows) = number_blocks(connection, keys).await?;
-    sqlx::query(insert_blocks!()).bind(new_rows).execute(connection).await?;
-    Ok(ids)
-}
-
-/// Returns the IDs of blocks, and a list of the rows that do not exist yet.
-pub async fn number_blocks(connection: &mut SqliteConnection, keys: &[&Key]) -> sqlx::Result<(Vec<i64>, String)> {
-    let query = concat!(
-        "SELECT json_group_array(",
-        block_id!("j.value"),
-        " ORDER BY j.key), (SELECT ifnull(max(id), 0) FROM blocks) FROM json_each(?) j"
-    );
-    let texts: Vec<String> = keys.iter().map(|key| key.for_lookup()).collect();
-    let query = sqlx::query_as(query).bind(json!(texts).to_string());
-    let (known, mut last_id): (String, i64) = query.fetch_one(&mut *connection).await?;
-    let known: Vec<Option<i64>> = serde_json::from_str(&known).map_err(|error| sqlx::Error::Decode(error.into()))?;
-
-    let mut ids = Vec::with_capacity(keys.len());
-    let mut new_ids = HashMap::new();
-    let mut rows = Vec::new();
-    for (id, text) in known.into_iter().zip(&texts) {
-        if let Some(id) = id.or_else(|| new_ids.get(text).copied()) {
-            ids.push(id);
-            continue;
-        }
-        last_id += 1;
-        ids.push(last_id);
-        new_ids.insert(text, last_id);
-        rows.push(json!([last_id, text]));
-    }
-    Ok((ids, json!(rows).to_string()))
+    to_json(&Vec::from_iter(keys.into_iter().map(|key| key.borrow().for_lookup())))
 }
 
 /// Goes round through the short keys while blocks are added. Nothing depends on its position but speed.

@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use serde_json::json;
 use sqlx::SqliteConnection;
 
-use crate::graph::{for_list, list};
+use crate::graph::{for_list, list, to_json};
 use crate::packs::{PAGE_BYTES, Packs, Place, page_down, page_up};
 
 /// The numbers are stored, and the SQL statements contain them. There are two more: 0 for a pack that may have records
@@ -58,12 +57,11 @@ pub async fn add(
     records: &[Record],
     indexed: Option<u64>,
 ) -> sqlx::Result<()> {
-    let rows: Vec<_> =
-        records.iter().map(|record| json!([record.place.number(), record.length, record.block])).collect();
-    let insert = "INSERT INTO records SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?);
+    let rows: Vec<_> = records.iter().map(|record| (record.place.number(), record.length, record.block)).collect();
+    let insert = "INSERT INTO records SELECT value ->> 0, value ->> 1, value ->> 2 FROM jsonb_each(?);
         INSERT INTO packs VALUES (?, ?, ?, 0) ON CONFLICT DO UPDATE SET indexed = ifnull(excluded.indexed, indexed)";
     let marker = packs.marker(pack).unwrap_or_default().cast_signed();
-    let query = sqlx::query(insert).bind(json!(rows).to_string());
+    let query = sqlx::query(insert).bind(to_json(&rows));
     query.bind(pack).bind(marker).bind(indexed.map(u64::cast_signed)).execute(connection).await?;
     Ok(())
 }
@@ -91,7 +89,7 @@ pub async fn doom(connection: &mut SqliteConnection, places: &[Place]) -> sqlx::
 pub async fn doom_ranges(connection: &mut SqliteConnection, pack: u32, ranges: &[Range<u64>]) -> sqlx::Result<()> {
     let rows: Vec<_> = ranges.iter().map(|range| (number(pack, range.start), range.end - range.start)).collect();
     let doom = "INSERT OR REPLACE INTO doomed SELECT value ->> 0, value ->> 1 FROM json_each(?)";
-    for_list(connection, doom, &json!(rows).to_string()).await?;
+    for_list(connection, doom, &to_json(&rows)).await?;
     Ok(())
 }
 
@@ -120,7 +118,7 @@ pub async fn erased(connection: &mut SqliteConnection, pack: u32, ranges: &[Rang
     let forget = "DELETE FROM doomed WHERE place IN (SELECT d.place FROM json_each(?) j CROSS JOIN doomed d
             ON d.place >= j.value ->> 0 AND d.place < j.value ->> 1 WHERE min(d.place + d.length, ?) <= j.value ->> 1);
         UPDATE packs SET state = 1 WHERE id = ? AND state = 2";
-    let query = sqlx::query(forget).bind(json!(rows).to_string()).bind(number(pack, Place::MAX_OFFSET));
+    let query = sqlx::query(forget).bind(to_json(&rows)).bind(number(pack, Place::MAX_OFFSET));
     query.bind(pack).execute(connection).await?;
     Ok(())
 }
@@ -136,7 +134,7 @@ pub async fn overlapping(
         ON r.place >= ifnull((SELECT max(place) FROM records WHERE place BETWEEN ? AND j.value ->> 0), j.value ->> 0)
             AND r.place < j.value ->> 1
         WHERE r.place + max(r.length, 1) > j.value ->> 0 ORDER BY r.place";
-    let query = sqlx::query_as(query).bind(json!(rows).to_string()).bind(number(pack, 0));
+    let query = sqlx::query_as(query).bind(to_json(&rows)).bind(number(pack, 0));
     Ok(query.fetch_all(connection).await?.into_iter().map(Record::of).collect())
 }
 

@@ -1,5 +1,4 @@
-//! The tables of the store. Triggers keep every count right within the statement that changes it, but pass a change on
-//! by only one link. The rows that have to pass it further are found through partial indexes: see `graph::settle`.
+//! The tables of the store. [`crate::graph`] keeps their counts right.
 
 use std::collections::HashSet;
 
@@ -14,15 +13,17 @@ pub const SCHEMA: Schema = Schema {
     steps: &[Step { from: 2, statements: FROM_2 }, Step { from: 3, statements: FROM_3 }],
 };
 
-/// Whether a database has all tables, indexes and triggers as [`SCHEMA`] defines them, each in its own place. They are
-/// stored as text, in which a wrong byte can have a meaning too.
+/// Whether a database has all tables and indexes as [`SCHEMA`] defines them, each in its own place, and no trigger. They
+/// are stored as text, in which a wrong byte can have a meaning too.
 pub async fn is_intact(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
     let mut fresh = SqliteConnection::connect("sqlite::memory:").await?;
     sqlx::raw_sql(TABLES).execute(&mut fresh).await?;
     let expected = definitions(&mut fresh).await?;
     fresh.close().await?;
 
-    let query = "SELECT count(*) = count(DISTINCT rootpage) FROM sqlite_schema WHERE rootpage > 0";
+    let query =
+        "SELECT count(*) = count(DISTINCT rootpage) AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'trigger')
+        FROM sqlite_schema WHERE rootpage > 0";
     let has_own_pages: bool = sqlx::query_scalar(query).fetch_one(&mut *connection).await?;
     Ok(has_own_pages && expected.is_subset(&definitions(connection).await?))
 }
@@ -72,12 +73,6 @@ macro_rules! short_keys_table {
     () => {
         "
 CREATE TABLE short_keys (merged INTEGER, short_key BLOB, block INTEGER, PRIMARY KEY (merged, short_key, block)) WITHOUT ROWID;
-CREATE TRIGGER key_added AFTER INSERT ON blocks BEGIN
-  INSERT OR IGNORE INTO short_keys VALUES (0, new.short_key, new.id);
-END;
-CREATE TRIGGER key_deleted AFTER DELETE ON blocks BEGIN
-  DELETE FROM short_keys WHERE merged IN (0, 1) AND short_key = old.short_key AND block = old.id;
-END;
 PRAGMA user_version = 3;
 "
     };
@@ -119,7 +114,11 @@ CREATE TABLE doomed (place INTEGER PRIMARY KEY, length INTEGER NOT NULL);
 /// unfinished upload without a reservation belongs to nobody, and ends. The mark tells the connector that no hold is
 /// missing, which is not so during a rebuild.
 const FROM_3: &str = concat!(
-    "ALTER TABLE blocks ADD COLUMN place INTEGER;",
+    "DROP TRIGGER IF EXISTS key_added; DROP TRIGGER IF EXISTS key_deleted; DROP TRIGGER IF EXISTS block_changed;
+    DROP TRIGGER IF EXISTS block_counted; DROP TRIGGER IF EXISTS block_unused; DROP TRIGGER IF EXISTS block_deleted;
+    DROP TRIGGER IF EXISTS link_added; DROP TRIGGER IF EXISTS link_deleted; DROP TRIGGER IF EXISTS node_acquired;
+    DROP TRIGGER IF EXISTS node_released; DROP TRIGGER IF EXISTS children_counted; DROP TRIGGER IF EXISTS node_judged;
+    ALTER TABLE blocks ADD COLUMN place INTEGER;",
     packs_tables!(),
     holds_table!(),
     "CREATE TABLE IF NOT EXISTS unpinned (id, user, is_charged, bytes);
@@ -202,69 +201,14 @@ CREATE TABLE pins (
   legacy INTEGER NOT NULL DEFAULT 0);        -- a pin of format 1. 2: without links, 1: not yet seen to be whole
 CREATE INDEX unfinished ON pins (touched_at) WHERE mode = 0;
 CREATE INDEX legacy ON pins (legacy) WHERE legacy > 0;
-
-CREATE TRIGGER block_changed AFTER UPDATE OF size, damaged ON blocks BEGIN
-  UPDATE nodes SET state = iif(new.size IS NULL OR new.damaged, 0, iif(new.checked_at, 1 + parsed, 1))
-    WHERE id BETWEEN new.id * 8 AND new.id * 8 + 7;
-END;
-CREATE TRIGGER block_counted AFTER UPDATE OF size, damaged, holds ON blocks BEGIN
-  UPDATE totals SET
-    blocks = blocks + (new.size IS NOT NULL) - (old.size IS NOT NULL),
-    bytes = bytes + ifnull(new.size, 0) - ifnull(old.size, 0),
-    file_bytes = file_bytes + ifnull(new.size, 0) * (new.small IS NULL) - ifnull(old.size, 0) * (old.small IS NULL),
-    garbage_bytes = garbage_bytes + ifnull(new.size, 0) * (new.holds = 0) - ifnull(old.size, 0) * (old.holds = 0),
-    damaged = damaged + new.damaged - old.damaged;
-END;
-CREATE TRIGGER block_unused AFTER UPDATE OF size, holds ON blocks WHEN new.size IS NULL AND new.holds = 0 BEGIN
-  DELETE FROM blocks WHERE id = new.id
-    AND NOT EXISTS (SELECT 1 FROM links WHERE child BETWEEN new.id * 8 AND new.id * 8 + 7);
-END;
-CREATE TRIGGER block_deleted AFTER DELETE ON blocks BEGIN
-  DELETE FROM nodes WHERE id BETWEEN old.id * 8 AND old.id * 8 + 7;
-  UPDATE totals SET damaged = damaged - old.damaged;
-END;
-
-CREATE TRIGGER link_added AFTER INSERT ON links BEGIN
-  UPDATE nodes SET refs = refs + 1
-    WHERE id = new.child AND (new.parent < 0 OR (SELECT needed FROM nodes WHERE id = new.parent));
-  UPDATE nodes SET lacks = lacks + 1 WHERE id = new.parent AND NOT (SELECT whole FROM nodes WHERE id = new.child);
-END;
-CREATE TRIGGER link_deleted AFTER DELETE ON links BEGIN
-  UPDATE nodes SET refs = refs - 1
-    WHERE id = old.child AND (old.parent < 0 OR (SELECT needed FROM nodes WHERE id = old.parent));
-  UPDATE nodes SET lacks = lacks - 1 WHERE id = old.parent AND NOT (SELECT whole FROM nodes WHERE id = old.child);
-  -- Lets block_unused look at the child.
-  UPDATE blocks SET holds = 0 WHERE id = old.child / 8 AND size IS NULL AND holds = 0;
-END;
-
-CREATE TRIGGER node_acquired AFTER UPDATE OF needed ON nodes WHEN new.needed BEGIN
-  UPDATE blocks SET holds = holds + 1, removed = 0, released_at = max(0, min(released_at, unixepoch()))
-    WHERE id = new.id / 8;
-END;
-CREATE TRIGGER node_released AFTER UPDATE OF needed ON nodes WHEN NOT new.needed BEGIN
-  UPDATE blocks SET holds = holds - 1 WHERE id = new.id / 8;
-END;
-CREATE TRIGGER children_counted AFTER UPDATE OF needed ON nodes
-WHEN EXISTS (SELECT 1 FROM links WHERE parent = new.id) BEGIN
-  UPDATE nodes SET refs = refs + iif(new.needed, 1, -1) WHERE id IN (SELECT child FROM links WHERE parent = new.id);
-  UPDATE blocks SET removed = max(blocks.removed, above.removed),
-      released_at = iif(above.released_at < 0, -1, max(blocks.released_at, above.released_at))
-    FROM (SELECT removed, released_at FROM blocks WHERE id = new.id / 8) AS above
-    WHERE NOT new.needed AND id IN (SELECT child / 8 FROM links WHERE parent = new.id);
-END;
-CREATE TRIGGER node_judged AFTER UPDATE OF whole ON nodes
-WHEN new.whole != old.whole AND EXISTS (SELECT 1 FROM links WHERE child = new.id AND parent > 0) BEGIN
-  UPDATE nodes SET lacks = lacks - new.whole + old.whole
-    WHERE id IN (SELECT parent FROM links WHERE child = new.id AND parent > 0);
-END;
 "
 );
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::graph::Writing;
     use crate::key::Key;
-    use crate::lookup::block_ids;
 
     #[tokio::test]
     async fn format_2_keeps_its_rows_and_its_index() {
@@ -283,21 +227,23 @@ mod tests {
             released_at INTEGER NOT NULL DEFAULT 0, removed INTEGER NOT NULL DEFAULT 0);
             INSERT INTO blocks (id, hash) VALUES (7, x'01'), (8, x'02');
             PRAGMA user_version = 2;";
-        let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
-        sqlx::raw_sql(sqlx::AssertSqlSafe(TABLES.replace(new_parts, old_parts)))
-            .execute(&mut connection)
-            .await
-            .unwrap();
+        let pool = sqlx::sqlite::SqlitePoolOptions::new().max_connections(1).connect("sqlite::memory:").await.unwrap();
+        sqlx::raw_sql(sqlx::AssertSqlSafe(TABLES.replace(new_parts, old_parts))).execute(&pool).await.unwrap();
+        let mut connection = Writing::new(pool.begin().await.unwrap());
 
         SCHEMA.prepare(&mut connection).await.unwrap();
 
         assert!(is_intact(&mut connection).await.unwrap());
         let [old, new] = [1, 3].map(|byte| Key::from_bytes(vec![byte]));
         for _ in 0..2 {
-            assert_eq!(block_ids(&mut connection, &[&new, &old, &new]).await.unwrap(), [9, 7, 9]);
+            assert_eq!(connection.block_ids(&[&new, &old, &new]).await.unwrap(), [9, 7, 9]);
+            for id in [7, 9] {
+                connection.change_data(id, |block| block.size = Some(1));
+            }
+            connection.flush().await.unwrap();
         }
-        sqlx::query("DELETE FROM blocks WHERE id = 8").execute(&mut connection).await.unwrap();
-        let verdict: String = sqlx::query_scalar("PRAGMA integrity_check").fetch_one(&mut connection).await.unwrap();
+        sqlx::query("DELETE FROM blocks WHERE id = 8").execute(&mut *connection).await.unwrap();
+        let verdict: String = sqlx::query_scalar("PRAGMA integrity_check").fetch_one(&mut *connection).await.unwrap();
         assert_eq!(verdict, "ok");
     }
 

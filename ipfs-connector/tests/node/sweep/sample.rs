@@ -49,7 +49,8 @@ async fn make_old(folder: &TempDir, blocks: impl Iterator<Item = &Block>) {
     const LEAVE_PACK: &str =
         "INSERT INTO doomed SELECT place, length FROM records JOIN blocks USING (place) WHERE hash = ?;
         DELETE FROM records WHERE place IN (SELECT place FROM doomed);
-        UPDATE blocks SET size = size, place = NULL, small = ? WHERE hash = ?";
+        UPDATE blocks SET place = NULL, small = ? WHERE hash = ?;
+        UPDATE totals SET file_bytes = (SELECT sum(size) FROM blocks WHERE small IS NULL)";
     let mut database = pinfold_sqlite::options(&folder.path().join("ipfs/store.db"), 64).connect().await.unwrap();
     let mut writing = database.begin().await.unwrap();
     for block in blocks {

@@ -9,16 +9,15 @@ use std::io;
 use ipfs_unixfs::Verified;
 use pinfold_base::Cid;
 use pinfold_base::worker::Run;
-use serde_json::json;
 use sqlx::SqliteConnection;
 
 use super::put::Origin;
 use super::{PinRow, Shared, Store, homes};
 use crate::database::{set, setting};
 use crate::files::{BlockFiles, MAX_SMALL_BYTES};
-use crate::graph::{self, Node, for_list, list};
+use crate::graph::{Node, for_list, list};
 use crate::key::Key;
-use crate::lookup::{block_id, block_ids, key_list};
+use crate::lookup::{block_id, key_list};
 use crate::{Result, StoreError};
 
 /// Number of blocks or pins in one step.
@@ -209,12 +208,17 @@ impl Store {
         found.retain(|(_, size)| size.is_some());
 
         let keys: Vec<&Key> = found.iter().map(|(key, _)| key).collect();
-        let ids = block_ids(&mut writing, &keys).await?;
+        let ids = writing.block_ids(&keys).await?;
         self.shared.merging.advance(&mut writing, ids.len() as u64, self.shared.usage().blocks).await?;
-        let rows: Vec<_> = ids.iter().zip(&found).map(|(id, (_, size))| json!([id, size])).collect();
-        let update = "UPDATE blocks SET size = j.value ->> 1, damaged = 0, released_at = iif(holds, 0, ?2)
-                FROM json_each(?1) j WHERE blocks.id = j.value ->> 0 AND size IS NULL";
-        sqlx::query(update).bind(json!(rows).to_string()).bind(released_at).execute(&mut *writing).await?;
+        for (id, (_, size)) in ids.into_iter().zip(&found) {
+            if writing.block(id).is_some_and(|block| block.size.is_none()) {
+                writing.change_data(id, |block| {
+                    block.size = *size;
+                    block.is_damaged = false;
+                    block.released_at = if block.holds == 0 { released_at } else { 0 };
+                });
+            }
+        }
         self.shared.commit(writing).await?;
         Ok(())
     }
@@ -246,7 +250,7 @@ impl Store {
                 }
             }
             let links: Vec<(i64, &Node)> = roots.iter().map(|(parent, root)| (*parent, root)).collect();
-            graph::link(&mut writing, &links).await?;
+            writing.link(&links).await?;
 
             let ids: Vec<i64> = pins.iter().map(|(id, _)| *id).collect();
             let update = "UPDATE pins SET legacy = (mode > 0) WHERE id IN (SELECT value FROM json_each(?))";
@@ -319,10 +323,17 @@ impl Store {
             let missing = "WITH RECURSIVE below (id) AS (
                     SELECT -id FROM pins INDEXED BY legacy WHERE legacy > 0 AND legacy = 1
                     UNION SELECT child FROM below CROSS JOIN links ON parent = below.id CROSS JOIN nodes ON nodes.id = child WHERE NOT whole)
-                UPDATE blocks SET damaged = 1 WHERE id IN (SELECT id / 8 FROM below WHERE id > 0) AND size IS NULL AND NOT damaged";
-            let missing = sqlx::query(missing).execute(&mut *writing).await?.rows_affected();
+                SELECT id FROM blocks WHERE id IN (SELECT id / 8 FROM below WHERE id > 0) AND size IS NULL AND NOT damaged";
+            let missing: Vec<i64> = sqlx::query_scalar(missing).fetch_all(&mut *writing).await?;
+            for ids in missing.chunks(AT_ONCE) {
+                writing.load(ids.iter().copied()).await?;
+                for id in ids {
+                    writing.change_data(*id, |block| block.is_damaged = true);
+                }
+                writing.flush_if_large().await?;
+            }
             self.shared.commit(writing).await?;
-            Ok(missing)
+            Ok(missing.len() as u64)
         };
         let missing = self.shared.run("check the converted pins", work).await?;
         if missing > 0 {

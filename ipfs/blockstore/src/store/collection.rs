@@ -8,7 +8,7 @@ use sqlx::SqliteConnection;
 
 use super::{Shared, Store, consistency, to_the_end};
 use crate::database::{contradiction, set, setting};
-use crate::graph::{Node, PURGED_AT, RESCUED_AT, for_list, list};
+use crate::graph::{Node, PURGED_AT, RESCUED_AT, Writing, for_list, list};
 use crate::key::Key;
 use crate::packs::Place;
 use crate::{Result, StoreError, places};
@@ -176,7 +176,7 @@ async fn step(
     let _placing = shared.placing().await;
     let mut writing = shared.begin().await?;
     let unread = "SELECT EXISTS (SELECT 1 FROM nodes INDEXED BY to_read WHERE state = 1 AND needed AND parsed = 0)";
-    let is_settled = shared.settle_in(&mut writing).await?;
+    let is_settled = writing.settle(shared.settled_at_once()).await?.is_settled();
     if !is_settled || sqlx::query_scalar(unread).fetch_one(&mut *writing).await? {
         shared.commit(writing).await?;
         return Ok(Step::Unsettled);
@@ -241,17 +241,9 @@ async fn step(
 }
 
 /// Deletes the data and the links of the blocks with these IDs, and marks them as absent.
-async fn clear_rows(connection: &mut SqliteConnection, ids: &[i64]) -> sqlx::Result<()> {
-    for statement in [
-        "DELETE FROM small WHERE id IN (SELECT b.small FROM json_each(?) j CROSS JOIN blocks b ON b.id = j.value)",
-        "DELETE FROM links WHERE parent IN (SELECT n.id FROM json_each(?) j CROSS JOIN nodes n ON n.id BETWEEN j.value * 8 AND j.value * 8 + 7)",
-        "UPDATE nodes SET parsed = (id % 8 = 0), lease = NULL WHERE id IN
-            (SELECT n.id FROM json_each(?) j CROSS JOIN nodes n ON n.id BETWEEN j.value * 8 AND j.value * 8 + 7)",
-        "UPDATE blocks SET size = NULL, small = NULL, damaged = 0, checked_at = 0, released_at = 0, removed = 0,
-            checksum = NULL, place = NULL
-            WHERE id IN (SELECT value FROM json_each(?))",
-    ] {
-        for_list(connection, statement, &list(ids)).await?;
-    }
-    Ok(())
+async fn clear_rows(writing: &mut Writing, ids: &[i64]) -> sqlx::Result<()> {
+    writing.load(ids.iter().copied()).await?;
+    let rows: Vec<i64> = ids.iter().filter_map(|id| writing.block(*id)?.small).collect();
+    for_list(writing, "DELETE FROM small WHERE id IN (SELECT value FROM json_each(?))", &list(&rows)).await?;
+    writing.clear(ids).await
 }

@@ -1,6 +1,7 @@
 //! Records which blocks are damaged or have vanished. Their data stays until an intact copy replaces it: it may be the
 //! only copy, and the disk may be able to read it again. Their links stay too, and keep the blocks below them.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +15,6 @@ use super::{Shared, Store, consistency};
 use crate::Result;
 use crate::graph::Node;
 use crate::key::Key;
-use crate::lookup::{block_id, key_list};
 
 /// Maximum number of damaged blocks on a working disk. If there are more, the whole disk may be failing.
 const MAX_DAMAGED: u64 = 100;
@@ -33,22 +33,17 @@ impl Store {
         let work = async {
             let mut writing = self.shared.begin().await?;
             consistency::check_places(&mut writing, &keys).await?;
-            let hashes = key_list(keys.iter());
-            let count = concat!(
-                "SELECT count(size) FROM blocks WHERE id IN (SELECT ",
-                block_id!("j.value"),
-                " FROM json_each(?) j)"
-            );
-            let stored: u64 = sqlx::query_scalar(count).bind(&hashes).fetch_one(&mut *writing).await?;
-            let update = concat!(
-                "UPDATE blocks SET damaged = 1
-                WHERE id IN (SELECT ",
-                block_id!("j.value"),
-                " FROM json_each(?) j) AND size IS NOT NULL AND NOT damaged RETURNING holds"
-            );
-            let holds: Vec<i64> = sqlx::query_scalar(update).bind(hashes).fetch_all(&mut *writing).await?;
+            let ids: BTreeSet<i64> = writing.find(&Vec::from_iter(&keys)).await?.into_iter().flatten().collect();
+            let mut stored = 0;
+            let mut needed = 0;
+            for id in ids {
+                let Some(block) = writing.block(id).filter(|block| block.size.is_some()) else { continue };
+                stored += 1;
+                needed += u64::from(block.holds > 0 && !block.is_damaged);
+                writing.change_data(id, |block| block.is_damaged = true);
+            }
             self.shared.commit(writing).await?;
-            Ok((stored, holds.into_iter().filter(|holds| *holds > 0).count() as u64))
+            Ok((stored, needed))
         };
         let (stored, needed) =
             self.shared.run("record damage", work).await.inspect_err(|_| self.remember_suspects(&blocks))?;

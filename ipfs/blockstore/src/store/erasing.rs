@@ -4,14 +4,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use serde_json::json;
-
 use super::appending::Placing;
 use super::homes::{self, Home, HomeReader};
 use super::{Shared, Store, checksums, to_the_end};
 use crate::database::contradiction;
 use crate::files::Found;
-use crate::graph::{for_list, list};
+use crate::graph::list;
 use crate::key::{Checksum, Key};
 use crate::packs::{CELL_BYTES, NewRecord, PAGE_BYTES, Place};
 use crate::places::{self, Record};
@@ -223,9 +221,10 @@ async fn write_copies(
     let mut writing = shared.begin().await?;
     places::doom(&mut writing, &Vec::from_iter(old.iter().map(|record| record.place))).await?;
     places::add(&mut writing, &shared.packs, end.pack, &new, Some(end.offset)).await?;
-    let rows: Vec<_> = new.iter().map(|record| (record.block, record.place.number())).collect();
-    let update = "UPDATE blocks SET place = j.value ->> 1 FROM json_each(?) j WHERE blocks.id = j.value ->> 0";
-    for_list(&mut writing, update, &json!(rows).to_string()).await?;
+    writing.load(Vec::from_iter(new.iter().map(|record| record.block))).await?;
+    for record in &new {
+        writing.change_block(record.block, |block| block.place = Some(record.place.number()));
+    }
     shared.commit(writing).await?;
     placing.go_on_after(appended);
     Ok(())

@@ -13,7 +13,7 @@ use super::{Shared, Store};
 use crate::files::{Found, MAX_SMALL_BYTES, is_shortage, is_unreadable};
 use crate::graph::RESCUED_AT;
 use crate::key::Key;
-use crate::lookup::{block_id, block_ids};
+use crate::lookup::block_id;
 use crate::packs::record::Entry;
 use crate::packs::{Pack, Place, page_up};
 use crate::places::{self, PackState, Record};
@@ -138,30 +138,26 @@ impl Store {
         }
 
         let keys: Vec<&Key> = new.iter().map(|entry| &entry.header.key).collect();
-        let ids = block_ids(&mut writing, &keys).await?;
+        let ids = writing.block_ids(&keys).await?;
         self.shared.merging.advance(&mut writing, ids.len() as u64, self.shared.usage().blocks).await?;
-        let mut records = Vec::new();
-        let mut rows = Vec::new();
-        for (entry, block) in new.into_iter().zip(ids) {
-            let header = &entry.header;
-            let checksum = (header.data_bytes as usize > MAX_SMALL_BYTES).then(|| hex::encode(header.checksum));
-            rows.push(json!([block, header.data_bytes, place_of(entry).number(), checksum]));
-            records.push(Record { place: place_of(entry), length: header.record_bytes(), block });
-        }
         // Strangers get neither rescued blocks nor removed ones.
         let (released_at, is_removed) = match part {
             Part::Tail(_) if !self.is_rebuilding() => (self.shared.clock.stamp(&mut writing).await?, true),
             Part::Tail(_) | Part::All => (RESCUED_AT, false),
         };
-        let update = "UPDATE blocks SET size = j.value ->> 1, place = j.value ->> 2, checksum = unhex(j.value ->> 3),
-                damaged = 0, released_at = iif(holds, 0, ?2), removed = holds = 0 AND ?3
-            FROM json_each(?1) j WHERE blocks.id = j.value ->> 0";
-        sqlx::query(update)
-            .bind(json!(rows).to_string())
-            .bind(released_at)
-            .bind(is_removed)
-            .execute(&mut *writing)
-            .await?;
+        let mut records = Vec::new();
+        for (entry, id) in new.into_iter().zip(ids) {
+            let Entry { header, .. } = entry;
+            writing.change_data(id, |block| {
+                block.size = Some(header.data_bytes.into());
+                block.place = Some(place_of(entry).number());
+                block.checksum = Some(header.checksum).filter(|_| header.data_bytes as usize > MAX_SMALL_BYTES);
+                block.is_damaged = false;
+                block.released_at = if block.holds == 0 { released_at } else { 0 };
+                block.is_removed = block.holds == 0 && is_removed;
+            });
+            records.push(Record { place: place_of(entry), length: header.record_bytes(), block: id });
+        }
         if released_at == RESCUED_AT && !records.is_empty() && !self.is_rebuilding() {
             self.shared.hold_rescued(&mut writing).await?;
         }

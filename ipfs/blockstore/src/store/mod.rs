@@ -37,7 +37,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pinfold_base::shutdown::Shutdown;
 use pinfold_base::tasks::finite;
-use sqlx::{Sqlite, SqliteConnection, Transaction};
+use sqlx::SqliteConnection;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
@@ -57,16 +57,21 @@ pub use self::space::Usage;
 use crate::cache::Cache;
 use crate::database::{self, Database};
 use crate::files::{BLOCKS, BlockFiles, present};
+use crate::graph::{Totals, Writing};
 use crate::key::Key;
 use crate::lookup::Merging;
 use crate::packs::{OpenPack, PACKS, Packs};
 use crate::running_clock::RunningClock;
-use crate::{Result, StoreError, graph, places};
+use crate::{Result, StoreError, places};
 
 /// Maximum number of requests of one kind that wait for their task.
 const QUEUED_REQUESTS: usize = 1024;
 /// How the names of the databases of a store begin.
 const DATABASES: [&str; 4] = ["store.", "index.", database::DAMAGED_PREFIX, rebuild::REMAINS_PREFIX];
+/// Approximate number of nodes and links that one transaction settles in each direction. On a nearly full disk, a
+/// transaction must fit into the reserve.
+const SETTLED_AT_ONCE: usize = 16 * 1024;
+const SETTLED_ON_FULL_DISK: usize = 512;
 /// Pause after settling has failed, for example because the disk is full.
 const SETTLE_PAUSE: Duration = Duration::from_secs(5);
 
@@ -117,7 +122,7 @@ struct Shared {
     cache: Cache,
     clock: RunningClock,
     merging: Merging,
-    totals: Mutex<space::Totals>,
+    totals: Mutex<Totals>,
     reclaiming: space::Reclaiming,
     open_holds: Arc<holds::OpenHolds>,
     uploads: Mutex<holds::Uploads>,
@@ -131,8 +136,6 @@ struct Shared {
     suspects: Mutex<HashSet<Key>>,
     adoption: Mutex<Option<Adoption>>,
 }
-
-type Writing = Transaction<'static, Sqlite>;
 
 impl Store {
     /// Opens the store. The time that this takes does not depend on the number of blocks, even after a crash. If there
@@ -308,7 +311,7 @@ impl Shared {
     }
 
     async fn load_totals(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
-        let totals = space::Totals::read(connection).await?;
+        let totals = space::read_totals(connection).await?;
         *self.totals.lock() = totals;
         Ok(())
     }
@@ -318,13 +321,13 @@ impl Shared {
     }
 
     async fn begin(&self) -> sqlx::Result<Writing> {
-        self.database.begin().await
+        Ok(Writing::new(self.database.begin().await?))
     }
 
     /// Returns once the changes are on disk. Returns whether they have been passed on completely.
     async fn commit(&self, mut writing: Writing) -> sqlx::Result<bool> {
-        let is_settled = self.settle_in(&mut writing).await?;
-        let totals = space::Totals::read(&mut writing).await?;
+        let summary = writing.settle(self.settled_at_once()).await?;
+        let (is_settled, totals) = (summary.is_settled(), summary.totals);
         // The next transaction must find the new totals, and may begin as soon as this one has ended.
         let before = std::mem::replace(&mut *self.totals.lock(), totals);
         if !is_settled {
@@ -338,9 +341,8 @@ impl Shared {
         Ok(is_settled)
     }
 
-    /// On a nearly full disk, a transaction must fit into the reserve.
-    async fn settle_in(&self, writing: &mut Writing) -> sqlx::Result<bool> {
-        graph::settle(writing, if self.database.is_nearly_full() { 0 } else { graph::SETTLED_AT_ONCE }).await
+    fn settled_at_once(&self) -> usize {
+        if self.database.is_nearly_full() { SETTLED_ON_FULL_DISK } else { SETTLED_AT_ONCE }
     }
 
     async fn settle(&self) -> Result<()> {

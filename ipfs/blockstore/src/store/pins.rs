@@ -11,7 +11,7 @@ use sqlx::SqliteConnection;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{QUICK_LINKS, Shared, Store, closed};
-use crate::graph::{self, Node, Release, for_list, hex_list, list};
+use crate::graph::{Node, Release, Writing, for_list, hex_list, list};
 use crate::lookup::block_id;
 use crate::{PinState, Result, StoreError};
 
@@ -343,22 +343,22 @@ impl Updates {
         updates
     }
 
-    async fn write(&self, shared: &Shared, connection: &mut SqliteConnection) -> sqlx::Result<()> {
-        graph::release(connection, &self.changed, Release::Unwanted, &shared.clock).await?;
+    async fn write(&self, shared: &Shared, writing: &mut Writing) -> sqlx::Result<()> {
+        writing.release(&self.changed, Release::Unwanted, &shared.clock).await?;
         let links: Vec<(i64, &Node)> = self.links.iter().map(|(parent, root)| (*parent, root)).collect();
-        graph::link(connection, &links).await?;
+        writing.link(&links).await?;
 
-        graph::release(connection, &self.removed, Release::Unpinned, &shared.clock).await?;
+        writing.release(&self.removed, Release::Unpinned, &shared.clock).await?;
         if !self.removed.is_empty() {
             let delete = "DELETE FROM pins WHERE id IN (SELECT value FROM json_each(?))";
-            for_list(connection, delete, &list(&self.removed)).await?;
+            for_list(writing, delete, &list(&self.removed)).await?;
         }
 
         let upsert = "INSERT INTO pins (id, cid, mode, pinning, touched_at)
             SELECT value ->> 0, unhex(value ->> 1), value ->> 2, value ->> 3, ?2 FROM json_each(?1) WHERE true
             ON CONFLICT DO UPDATE SET mode = excluded.mode, pinning = excluded.pinning, touched_at = ?2";
-        let time = shared.clock.stamp(connection).await?;
-        sqlx::query(upsert).bind(json!(self.rows).to_string()).bind(time).execute(connection).await?;
+        let time = shared.clock.stamp(writing).await?;
+        sqlx::query(upsert).bind(json!(self.rows).to_string()).bind(time).execute(&mut **writing).await?;
         Ok(())
     }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ipfs_unixfs::Verified;
 use pinfold_base::size::size_text;
-use serde_json::json;
 use sqlx::SqliteConnection;
 use tokio::sync::{mpsc, oneshot};
 
@@ -15,7 +14,7 @@ use super::homes::{Home, HomeReader};
 use super::{Holding, OpenHold, Shared, Store, closed, consistency};
 use crate::clock::now;
 use crate::files::{MAX_SMALL_BYTES, is_shortage};
-use crate::graph::{self, NODES_PER_BLOCK, Node, for_list, list};
+use crate::graph::{NODES_PER_BLOCK, Node, Parsed, Writing, for_list, list};
 use crate::key::{Checksum, Key, function_number};
 use crate::lookup::{block_id, key_list};
 use crate::packs::{NewRecord, Place};
@@ -248,31 +247,34 @@ async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx::Result<()>
     let replaced: Vec<Key> = keys.iter().filter(|key| stored.contains_key(key)).cloned().collect();
     give_up_homes(&mut writing, &replaced, &stored).await?;
     let nodes: Vec<&Node> = arrivals.iter().map(|(arrival, _)| &arrival.node).collect();
-    let ids = graph::node_ids(&mut writing, &nodes).await?;
+    let ids = writing.node_ids(&nodes).await?;
     write_links(&mut writing, &arrivals, &ids).await?;
 
-    let mut rows = Vec::with_capacity(arrivals.len());
     let mut records = BTreeMap::new();
-    for ((arrival, origin), id) in arrivals.iter().zip(&ids) {
+    let time = now();
+    for ((arrival, origin), id) in arrivals.iter().zip(ids) {
         let block = id / NODES_PER_BLOCK;
-        let released_at = match origin {
-            Origin::Adopted(since) => *since,
-            // No row has a lower value, so it keeps its own.
-            Origin::Upload(_) | Origin::Fetched | Origin::Disk | Origin::Vouched(_) => graph::PURGED_AT,
-        };
-        let checksum = (!arrival.is_small()).then(|| hex::encode(arrival.checksum));
         let place = places.get(&arrival.node.key).map(|&(place, length)| {
             records.insert(place, Record { place, length, block });
             place.number()
         });
-        rows.push(json!([block, arrival.data.len(), place, released_at, checksum]));
+        writing.set_parsed(id, if arrival.children.is_some() { Parsed::Known } else { Parsed::Invalid });
+        writing.change_data(block, |row| {
+            row.size = Some(arrival.data.len() as u64);
+            row.is_damaged = false;
+            row.checked_at = time;
+            row.checksum = Some(arrival.checksum).filter(|_| !arrival.is_small());
+            if place.is_some() {
+                row.place = place;
+                row.small = None;
+            }
+            if let Origin::Adopted(since) = origin
+                && row.holds == 0
+            {
+                row.released_at = row.released_at.max(*since);
+            }
+        });
     }
-    let update = "UPDATE nodes SET parsed = 1 WHERE id IN (SELECT value FROM json_each(?)) AND parsed = 0;
-        UPDATE blocks SET size = j.value ->> 1, place = ifnull(j.value ->> 2, place),
-            small = iif(j.value ->> 2 IS NULL, small, NULL), damaged = 0, checked_at = ?,
-            checksum = unhex(j.value ->> 4), released_at = iif(holds, released_at, max(released_at, j.value ->> 3))
-        FROM json_each(?) j WHERE blocks.id = j.value ->> 0";
-    sqlx::query(update).bind(list(&ids)).bind(now()).bind(json!(rows).to_string()).execute(&mut *writing).await?;
     if let Some(end) = appended.end() {
         let records = Vec::from_iter(records.into_values());
         places::add(&mut writing, &shared.packs, end.pack, &records, Some(end.offset)).await?;
@@ -396,78 +398,42 @@ fn refuse_excess(shared: &Shared, batch: &mut Vec<Group>, stored: &HashMap<Key, 
     }
 }
 
-/// Returns the nodes that each hold gets. With [`Holding::OwnBlocks`], it gets a block without its links unless it
-/// holds all children with theirs. `children` are the IDs of the children of all arrivals, in their order.
-async fn nodes_to_hold(
-    connection: &mut SqliteConnection,
-    arrivals: &[(&Arrival, &Origin)],
-    ids: &[i64],
-    mut children: &[i64],
-) -> sqlx::Result<HashMap<i64, Vec<i64>>> {
-    let all_children = children;
-    // The hold under which each node has last arrived. It is read only if it is needed.
-    let mut arrived_under: Option<HashMap<i64, i64>> = None;
-    let mut held = HashMap::<i64, Vec<i64>>::new();
-    let mut unlinked = Vec::new();
-    for ((arrival, origin), &id) in arrivals.iter().zip(ids) {
-        let own_children;
-        (own_children, children) = children.split_at(arrival.children.as_ref().map_or(0, Vec::len));
-        let (Origin::Upload(hold) | Origin::Vouched(hold)) = origin else { continue };
-        if hold.holding() == Holding::OwnBlocks {
-            if arrived_under.is_none() {
-                let query =
-                    "SELECT n.id, lease FROM json_each(?) j CROSS JOIN nodes n ON n.id = j.value WHERE lease NOT NULL";
-                let rows = sqlx::query_as(query).bind(list(all_children)).fetch_all(&mut *connection).await?;
-                arrived_under = Some(rows.into_iter().collect());
-            }
-            let arrived_under = arrived_under.get_or_insert_default();
-            if own_children.iter().any(|child| arrived_under.get(child) != Some(&hold.id)) {
-                unlinked.push((hold.id, arrival.node.without_links()));
-                continue;
-            }
-            arrived_under.insert(id, hold.id);
-        }
-        held.entry(hold.id).or_default().push(id);
-    }
-
-    let nodes: Vec<&Node> = unlinked.iter().map(|(_, node)| node).collect();
-    for ((hold, _), id) in unlinked.iter().zip(graph::node_ids(connection, &nodes).await?) {
-        held.entry(*hold).or_default().push(id);
-    }
-    Ok(held)
+/// What one hold gets from a batch.
+#[derive(Default)]
+struct Held {
+    nodes: Vec<i64>,
+    /// The children of these nodes.
+    below: HashSet<i64>,
 }
 
-/// Links the nodes to their children, and the holds to those nodes that are not below another one of the same
-/// hold.
-async fn write_links(
-    connection: &mut SqliteConnection,
-    arrivals: &[(&Arrival, &Origin)],
-    ids: &[i64],
-) -> sqlx::Result<()> {
+/// Links the nodes to their children, and adds them to their holds. With [`Holding::OwnBlocks`], a hold gets a block
+/// without its links unless it holds all children with theirs.
+async fn write_links(writing: &mut Writing, arrivals: &[(&Arrival, &Origin)], ids: &[i64]) -> sqlx::Result<()> {
     let mut links = Vec::new();
-    let mut invalid = Vec::new();
     for ((arrival, _), id) in arrivals.iter().zip(ids) {
-        match &arrival.children {
-            Some(children) => links.extend(children.iter().map(|child| (*id, child))),
-            None => invalid.push(*id),
-        }
+        links.extend(arrival.children.iter().flatten().map(|child| (*id, child)));
     }
-    let children = graph::link(connection, &links).await?;
-    if !invalid.is_empty() {
-        let mark = "UPDATE nodes SET parsed = 2 WHERE id IN (SELECT value FROM json_each(?))";
-        for_list(connection, mark, &list(&invalid)).await?;
-    }
+    let all_children = writing.link(&links).await?;
 
-    let statements = "UPDATE nodes SET lease = ? WHERE id IN (SELECT value FROM json_each(?));
-        WITH holder (id) AS (SELECT ?) INSERT OR IGNORE INTO links SELECT -holder.id, j.value FROM holder, json_each(?) j
-            WHERE NOT EXISTS (SELECT 1 FROM links l CROSS JOIN nodes n ON n.id = l.parent
-                WHERE l.child = j.value AND n.lease = holder.id);
-        DELETE FROM links WHERE parent = -?
-            AND child IN (SELECT l.child FROM json_each(?) j CROSS JOIN links l ON l.parent = j.value)";
-    for (hold, ids) in nodes_to_hold(connection, arrivals, ids, &children).await? {
-        let ids = list(&ids);
-        let bound = (0..3).fold(sqlx::query(statements), |query, _| query.bind(hold).bind(&ids));
-        bound.execute(&mut *connection).await?;
+    let mut left = all_children.as_slice();
+    let mut arrived_under = HashMap::new();
+    let mut held = HashMap::<i64, Held>::new();
+    for ((arrival, origin), &id) in arrivals.iter().zip(ids) {
+        let children;
+        (children, left) = left.split_at(arrival.children.as_ref().map_or(0, Vec::len));
+        let (Origin::Upload(hold) | Origin::Vouched(hold)) = origin else { continue };
+        let held = held.entry(hold.id).or_default();
+        let is_own = |child: &i64| arrived_under.get(child).copied().or(writing.lease(*child)) == Some(hold.id);
+        if hold.holding() == Holding::OwnBlocks && !children.iter().all(is_own) {
+            held.nodes.extend(writing.node_ids(&[&arrival.node.without_links()]).await?);
+            continue;
+        }
+        arrived_under.insert(id, hold.id);
+        held.nodes.push(id);
+        held.below.extend(children);
+    }
+    for (hold, Held { nodes, below }) in held {
+        writing.add_to_hold(hold, &nodes, &below).await?;
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::{Shared, Store, put};
+use crate::graph::Totals;
 
 /// Without a configured limit, the store may use this percentage of the space that other files leave on its disk.
 const DISK_SHARE_PERCENT: u64 = 90;
@@ -18,21 +19,10 @@ const HEADROOM_PERCENT: u64 = 5;
 const RECLAIM_DEADLINE: Duration = Duration::from_secs(20);
 const RECLAIM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Totals {
-    pub blocks: u64,
-    pub bytes: u64,
-    pub file_bytes: u64,
-    pub garbage_bytes: u64,
-    pub damaged: u64,
-}
-
-impl Totals {
-    pub async fn read(connection: &mut SqliteConnection) -> sqlx::Result<Totals> {
-        let query = sqlx::query_as("SELECT blocks, bytes, file_bytes, garbage_bytes, damaged FROM totals");
-        let (blocks, bytes, file_bytes, garbage_bytes, damaged) = query.fetch_one(connection).await?;
-        Ok(Totals { blocks, bytes, file_bytes, garbage_bytes, damaged })
-    }
+pub(super) async fn read_totals(connection: &mut SqliteConnection) -> sqlx::Result<Totals> {
+    let query = sqlx::query_as("SELECT blocks, bytes, file_bytes, garbage_bytes, damaged FROM totals");
+    let (blocks, bytes, file_bytes, garbage_bytes, damaged) = query.fetch_one(connection).await?;
+    Ok(Totals { blocks, bytes, file_bytes, garbage_bytes, damaged })
 }
 
 /// Connects the writers that lack space with the task that collects garbage.

@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering;
 
 use pinfold_base::{Cid, PinMode};
 use serde_json::json;
-use sqlx::SqliteConnection;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::measuring::{KeptSizes, UnpinnedSums};
@@ -22,7 +21,7 @@ pub use self::unfinished::UnfinishedUpload;
 pub(super) use self::unfinished::Uploads;
 use super::{Shared, Store, closed};
 use crate::database::{contradiction, set, setting};
-use crate::graph::{self, Node, Release, for_list, list};
+use crate::graph::{Node, Release, Writing, for_list, list};
 use crate::{Result, StoreError};
 
 /// Maximum number of requests in one transaction, and of holds in one page.
@@ -223,7 +222,7 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Req
     }
 }
 
-async fn write(shared: &Shared, connection: &mut SqliteConnection, change: &Change) -> sqlx::Result<()> {
+async fn write(shared: &Shared, writing: &mut Writing, change: &Change) -> sqlx::Result<()> {
     const SAVE: &str = "INSERT OR REPLACE INTO holds SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3,
         value ->> 4, value ->> 5, value ->> 6, value ->> 7, unhex(value ->> 8) FROM json_each(?)";
     const UPDATE: &str = "UPDATE holds SET stage = value ->> 1, since = value ->> 2, is_kept = value ->> 3,
@@ -235,20 +234,20 @@ async fn write(shared: &Shared, connection: &mut SqliteConnection, change: &Chan
 
     match change {
         Change::Save(hold, roots) => {
-            for_list(connection, SAVE, &json!([hold.to_json()]).to_string()).await?;
+            for_list(writing, SAVE, &json!([hold.to_json()]).to_string()).await?;
             let links: Vec<(i64, &Node)> = roots.iter().map(|root| (-hold.id.cast_signed(), root)).collect();
-            graph::link(connection, &links).await?;
+            writing.link(&links).await?;
         }
         Change::Update(holds) => {
             let rows: Vec<_> = holds.iter().map(Hold::to_json).collect();
-            for_list(connection, UPDATE, &json!(rows).to_string()).await?;
+            for_list(writing, UPDATE, &json!(rows).to_string()).await?;
         }
         Change::End(ids, why) => {
             let ids: Vec<i64> = ids.iter().map(|id| id.cast_signed()).collect();
-            graph::release_holds(connection, &ids, *why, &shared.clock).await?;
-            sqlx::query(END).bind(list(&ids)).bind(list(&ids)).execute(connection).await?;
+            writing.release_holds(&ids, *why, &shared.clock).await?;
+            sqlx::query(END).bind(list(&ids)).bind(list(&ids)).execute(&mut **writing).await?;
         }
-        Change::Forget(ids) => drop(for_list(connection, FORGET, &json!(ids).to_string()).await?),
+        Change::Forget(ids) => drop(for_list(writing, FORGET, &json!(ids).to_string()).await?),
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::Result;
 use crate::clock::now;
-use crate::graph::{self, Node, Release, list};
+use crate::graph::{Node, Release, list};
 use crate::lookup::{block_id, key_list};
 use crate::store::Store;
 
@@ -132,7 +132,7 @@ impl Store {
         let links: Vec<_> = known.into_iter().map(|at| (-open.id, &nodes[at as usize])).collect();
         let work = async {
             let mut writing = self.shared.begin().await?;
-            graph::link(&mut writing, &links).await?;
+            writing.link(&links).await?;
             self.shared.commit(writing).await?;
             Ok(())
         };
@@ -164,7 +164,7 @@ impl Store {
     async fn release_like_a_pin(&self, open: &OpenHold, why: Release) -> Result<()> {
         let work = async {
             let mut writing = self.shared.begin().await?;
-            graph::release(&mut writing, &[open.id], why, &self.shared.clock).await?;
+            writing.release(&[open.id], why, &self.shared.clock).await?;
             self.shared.commit(writing).await?;
             Ok(())
         };
@@ -186,7 +186,7 @@ impl Store {
                 return Ok(());
             }
 
-            // The trigger `node_acquired` has cut the times of these blocks to the system clock. If that is behind, the
+            // Acquiring these blocks has cut their times to the system clock. If that is behind, the
             // blocks of a removed pin would look older than they are.
             let is_clock_behind = now() + CLOCK_TOLERANCE < self.running_time();
             let why = if is_clock_behind { Release::Unpinned } else { Release::Unwanted };
@@ -195,7 +195,7 @@ impl Store {
                 let query = "SELECT value FROM json_each(?) WHERE value NOT IN (SELECT id FROM holds)";
                 let without_rows: Vec<i64> =
                     sqlx::query_scalar(query).bind(list(&dropped)).fetch_all(&mut *writing).await?;
-                graph::release_holds(&mut writing, &without_rows, why, &self.shared.clock).await?;
+                writing.release_holds(&without_rows, why, &self.shared.clock).await?;
                 self.shared.commit(writing).await
             };
             self.shared.run("release uploads", work).await?;

@@ -207,8 +207,8 @@ async fn a_wide_dag_is_described_and_released_in_steps() {
     assert_eq!(store.contents(&root, 10_000).await.unwrap(), None);
 
     let mut writing = store.shared.begin().await.unwrap();
-    sqlx::query("DELETE FROM links WHERE parent < 0").execute(&mut *writing).await.unwrap();
-    assert!(!store.shared.settle_in(&mut writing).await.unwrap());
+    writing.release(&[1], Release::Unpinned, &store.shared.clock).await.unwrap();
+    assert!(!writing.settle(store.shared.settled_at_once()).await.unwrap().is_settled());
     let waiting = sqlx::query_scalar("SELECT count(*) FROM nodes WHERE needed AND id % 8 > 0");
     let waiting: u32 = waiting.fetch_one(&mut *writing).await.unwrap();
     assert!((1..300).contains(&waiting), "{waiting} parents are left for the next transaction");
@@ -217,6 +217,30 @@ async fn a_wide_dag_is_described_and_released_in_steps() {
     damage(&store, &blocks[9000], false).await;
     assert_eq!(count_intact(&store, &blocks[9000..=9000]).await, 0);
     assert!(!store.is_whole(&root).await.unwrap());
+}
+
+/// More parents than one query returns, and than a transaction keeps in memory.
+#[tokio::test]
+async fn all_parents_of_a_block_learn_of_its_damage_and_of_its_repair() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let shared = leaf(0, 8);
+    let parents: Vec<Verified> = (0..34_000).map(|number| parent(number, [&shared])).collect();
+    let hold = store.open_hold();
+    put(&store, &[vec![shared.clone()], parents].concat(), &hold).await;
+    let count_whole = async || {
+        store.settle().await.unwrap();
+        let query = sqlx::query_scalar::<_, u32>("SELECT count(*) FROM nodes WHERE whole");
+        query.fetch_one(&store.shared.database.readers).await.unwrap()
+    };
+
+    damage(&store, &shared, false).await;
+    assert!(store.get(shared.cid()).await.unwrap().is_none());
+    assert_eq!(count_whole().await, 0);
+    put(&store, &[shared], &hold).await;
+    assert_eq!(count_whole().await, 34_001);
+    store.end_holds(&[hold.id()], Release::Expired).await.unwrap();
+    assert_eq!((count_whole().await, store.usage().garbage_bytes), (0, store.usage().bytes));
 }
 
 #[tokio::test]
@@ -228,10 +252,10 @@ async fn a_new_block_becomes_whole_while_a_large_dag_is_released() {
     store.settle().await.unwrap();
 
     let mut writing = store.shared.begin().await.unwrap();
-    let changes =
-        "DELETE FROM links WHERE parent = -1; UPDATE nodes SET whole = 0 WHERE id = (SELECT max(id) FROM nodes)";
-    sqlx::raw_sql(changes).execute(&mut *writing).await.unwrap();
-    assert!(!store.shared.settle_in(&mut writing).await.unwrap());
+    let change = "UPDATE nodes SET whole = 0 WHERE id = (SELECT max(id) FROM nodes)";
+    sqlx::query(change).execute(&mut *writing).await.unwrap();
+    writing.release(&[1], Release::Unpinned, &store.shared.clock).await.unwrap();
+    assert!(!writing.settle(store.shared.settled_at_once()).await.unwrap().is_settled());
     let is_whole = sqlx::query_scalar("SELECT whole FROM nodes ORDER BY id DESC LIMIT 1");
     assert_eq!(is_whole.fetch_one(&mut *writing).await.ok(), Some(true));
 }

@@ -96,7 +96,6 @@ async fn a_new_id_that_is_in_use_shows_a_damaged_index() {
     let store = open(&folder).await;
     store.enqueue(vec![leaf(1, 8)], None).await.unwrap().on_disk().await.unwrap();
 
-    let rows = serde_json::json!([[1, Key::of(leaf(2, 8).cid()).for_lookup()]]).to_string();
-    let insert = sqlx::query(crate::lookup::insert_blocks!()).bind(rows);
+    let insert = sqlx::query("INSERT INTO blocks (id, hash) VALUES (1, x'01')");
     assert!(crate::database::is_damage(&insert.execute(&store.shared.database.writer).await.unwrap_err()));
 }

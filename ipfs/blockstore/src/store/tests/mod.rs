@@ -158,10 +158,10 @@ async fn make_old(store: &Store, blocks: &[Verified]) {
             let insert = sqlx::query("INSERT INTO small VALUES (NULL, ?, ?)").bind(function_number(block.cid()));
             row = Some(insert.bind(&block.data()[..]).execute(&mut *writing).await.unwrap().last_insert_rowid());
         }
-        let update = sqlx::query("UPDATE blocks SET size = size, place = NULL, small = ? WHERE hash = ?");
-        update.bind(row).bind(key.as_bytes()).execute(&mut *writing).await.unwrap();
+        let id = writing.find(&[&key]).await.unwrap()[0].unwrap();
+        writing.change_data(id, |block| (block.place, block.small) = (None, row));
         places::doom(&mut writing, &[place]).await.unwrap();
-        writing.commit().await.unwrap();
+        store.shared.commit(writing).await.unwrap();
     }
     tidy(store).await;
 }

@@ -200,6 +200,8 @@ async fn run(mut model: Model, steps: Vec<Step>) {
     for block in 0..BLOCKS {
         model.read(&store, block).await;
     }
+    // The scrub counts all links again.
+    scrub(&store).await;
     // In the end, nothing may be left behind.
     drop(holds);
     for root in model.pins.keys() {

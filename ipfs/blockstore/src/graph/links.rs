@@ -1,0 +1,198 @@
+//! Adds and removes links, and counts each of them at both of its ends.
+
+use std::collections::{BTreeSet, HashSet};
+
+use super::rows::{BlockRow, Parsed};
+use super::{NODES_PER_BLOCK, Node, PURGED_AT, Release, Writing, from_json, list, to_json};
+use crate::running_clock::RunningClock;
+
+/// The IDs of a parent and its child. The parent is a node, or the negated ID of a pin or a hold.
+pub type Link = (i64, i64);
+
+/// Maximum number of links that one query returns. The SQL statements contain it as a literal.
+pub(super) const LINKS_AT_ONCE: usize = 4096;
+
+/// The positions of those links of a list that exist.
+macro_rules! existing {
+    () => {
+        "SELECT json_group_array(key) FROM jsonb_each(?) j
+            WHERE EXISTS (SELECT 1 FROM links WHERE parent = j.value ->> 0 AND child = j.value ->> 1);"
+    };
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Direction {
+    ToChildren,
+    /// Without pins and holds.
+    ToParents,
+}
+
+impl Writing {
+    /// Returns some links of these nodes, each as the node and its neighbour. They follow the order of the nodes, and
+    /// then that of the neighbours, which begin after the ID `after`.
+    pub(super) async fn follow(&mut self, nodes: &[i64], direction: Direction, after: i64) -> sqlx::Result<Vec<Link>> {
+        let may_have_links =
+            |id: &&i64| direction == Direction::ToParents || **id < 0 || Parsed::at_first(**id) == Parsed::Unknown;
+        let nodes: Vec<i64> = nodes.iter().filter(may_have_links).copied().collect();
+        if nodes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let query = match direction {
+            Direction::ToChildren => {
+                "SELECT json_group_array(json_array(node, child + 0)) FROM (SELECT j.value AS node, child
+                    FROM json_each(?) j CROSS JOIN links l ON l.parent = j.value AND child > ? LIMIT 4096)"
+            }
+            Direction::ToParents => {
+                "SELECT json_group_array(json_array(node, parent + 0)) FROM (SELECT j.value AS node, l.parent
+                    FROM json_each(?) j CROSS JOIN links l INDEXED BY parents ON child = j.value AND l.parent > ? LIMIT 4096)"
+            }
+        };
+        let links: String = sqlx::query_scalar(query).bind(list(&nodes)).bind(after).fetch_one(&mut **self).await?;
+        from_json(&links)
+    }
+
+    /// Adds links from parents, which are given by their IDs. Returns the IDs of the children.
+    pub async fn link(&mut self, links: &[(i64, &Node)]) -> sqlx::Result<Vec<i64>> {
+        let children = self.node_ids(&Vec::from_iter(links.iter().map(|(_, child)| *child))).await?;
+        self.add_links(links.iter().zip(&children).map(|((parent, _), child)| (*parent, *child)).collect()).await?;
+        Ok(children)
+    }
+
+    async fn add_links(&mut self, links: BTreeSet<Link>) -> sqlx::Result<()> {
+        let insert =
+            concat!(existing!(), "INSERT OR IGNORE INTO links SELECT value ->> 0, value ->> 1 FROM jsonb_each(?)");
+        let existing = self.change_links(insert, &links).await?;
+        for (_, link) in links.into_iter().enumerate().filter(|(position, _)| !existing.contains(position)) {
+            self.count_link(link, 1);
+        }
+        Ok(())
+    }
+
+    async fn remove_links(&mut self, links: BTreeSet<Link>) -> sqlx::Result<()> {
+        let delete = concat!(
+            existing!(),
+            "DELETE FROM links WHERE (parent, child) IN (SELECT value ->> 0, value ->> 1 FROM jsonb_each(?))"
+        );
+        let existing = self.change_links(delete, &links).await?;
+        for (_, link) in links.into_iter().enumerate().filter(|(position, _)| existing.contains(position)) {
+            self.count_link(link, -1);
+        }
+        Ok(())
+    }
+
+    /// Reads both ends of the links, and returns the positions of those that existed before the statement.
+    async fn change_links(&mut self, statement: &'static str, links: &BTreeSet<Link>) -> sqlx::Result<HashSet<usize>> {
+        if links.is_empty() {
+            return Ok(HashSet::new());
+        }
+        let ends = links.iter().flat_map(|(parent, child)| [*parent, *child]).filter(|id| *id > 0);
+        self.load(Vec::from_iter(ends.map(|id| id / NODES_PER_BLOCK))).await?;
+        let links = to_json(links);
+        // All statements must run, so this does not stop at the first row.
+        let existing: Vec<String> =
+            sqlx::query_scalar(statement).bind(&links).bind(&links).fetch_all(&mut **self).await?;
+        from_json(&existing.concat())
+    }
+
+    fn count_link(&mut self, (parent, child): Link, difference: i64) {
+        if parent < 0 || self.node(parent).is_some_and(|parent| parent.is_needed) {
+            self.change_node(child, |child| child.refs += difference);
+        }
+        if self.node(child).is_some_and(|child| !child.is_whole) {
+            self.change_node(parent, |parent| parent.lacks += difference);
+        }
+    }
+
+    /// Removes all links of these parents. `mark` gets each child's block, and the number of references that the child
+    /// has left.
+    async fn unlink(&mut self, parents: &[i64], mark: impl Fn(&mut BlockRow, i64)) -> sqlx::Result<()> {
+        loop {
+            let links = self.follow(parents, Direction::ToChildren, 0).await?;
+            self.remove_links(links.iter().copied().collect()).await?;
+            for (_, child) in &links {
+                let refs = self.node(*child).map_or(0, |child| child.refs);
+                self.change_block(child / NODES_PER_BLOCK, |block| mark(block, refs));
+            }
+            if links.len() < LINKS_AT_ONCE {
+                return Ok(());
+            }
+            self.flush_if_large().await?;
+        }
+    }
+
+    /// Removes all links of pins, which are given by their positive IDs.
+    pub async fn release(&mut self, pins: &[i64], why: Release, clock: &RunningClock) -> sqlx::Result<()> {
+        if pins.is_empty() {
+            return Ok(());
+        }
+        let time = match why {
+            Release::Unwanted => None,
+            Release::Purged => Some(PURGED_AT),
+            Release::Expired | Release::Unpinned => Some(clock.stamp(self).await?),
+        };
+        let mark = |block: &mut BlockRow, _| {
+            if let Some(time) = time {
+                block.released_at = time;
+                block.is_removed |= why != Release::Expired;
+            }
+        };
+        self.unlink(&Vec::from_iter(pins.iter().map(|id| -id)), mark).await
+    }
+
+    /// The same for holds. They leave no mark on the blocks that others still need, and do not undo a purge.
+    pub async fn release_holds(&mut self, holds: &[i64], why: Release, clock: &RunningClock) -> sqlx::Result<()> {
+        let time = if why == Release::Unwanted { None } else { Some(clock.stamp(self).await?) };
+        let mark = |block: &mut BlockRow, refs: i64| {
+            if refs <= 0 {
+                block.released_at = time.filter(|_| block.released_at >= 0).unwrap_or(block.released_at);
+                block.is_removed |= why != Release::Expired;
+            }
+        };
+        self.unlink(&Vec::from_iter(holds.iter().map(|id| -id)), mark).await
+    }
+
+    /// The hold under which a node has last arrived.
+    pub fn lease(&self, node: i64) -> Option<i64> {
+        self.node(node)?.lease
+    }
+
+    /// Adds nodes that have arrived to a hold, which has links only to those that are not below another one of it.
+    /// `below` are the children of these nodes.
+    pub async fn add_to_hold(&mut self, hold: i64, nodes: &[i64], below: &HashSet<i64>) -> sqlx::Result<()> {
+        for id in nodes {
+            self.change_node(*id, |node| node.lease = Some(hold));
+        }
+        let mut tops: BTreeSet<i64> = nodes.iter().copied().filter(|id| !below.contains(id)).collect();
+        let known: Vec<i64> = tops.iter().copied().filter(|id| !self.is_new(*id)).collect();
+        if !known.is_empty() {
+            let query = "SELECT json_group_array(value) FROM json_each(?) j WHERE EXISTS
+                (SELECT 1 FROM links l CROSS JOIN nodes n ON n.id = l.parent WHERE l.child = j.value AND n.lease = ?)";
+            let covered: String =
+                sqlx::query_scalar(query).bind(list(&known)).bind(hold).fetch_one(&mut **self).await?;
+            for id in from_json::<Vec<i64>>(&covered)? {
+                tops.remove(&id);
+            }
+        }
+        self.add_links(tops.into_iter().map(|id| (-hold, id)).collect()).await?;
+        self.remove_links(below.iter().filter(|id| !self.is_new(**id)).map(|id| (-hold, *id)).collect()).await
+    }
+
+    /// Marks the blocks with these IDs as absent, and removes their links.
+    pub async fn clear(&mut self, blocks: &[i64]) -> sqlx::Result<()> {
+        self.load(blocks.iter().copied()).await?;
+        let nodes: Vec<i64> = blocks.iter().flat_map(|block| self.node_ids_of(*block)).collect();
+        self.unlink(&nodes, |_, _| {}).await?;
+
+        self.load(blocks.iter().copied()).await?;
+        for id in nodes {
+            self.change_node(id, |node| {
+                node.parsed = Parsed::at_first(id);
+                node.lease = None;
+            });
+        }
+        for id in blocks {
+            self.change_data(*id, |block| *block = BlockRow { holds: block.holds, ..BlockRow::default() });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,144 @@
+//! The rows of the tables `blocks` and `nodes`, and the rules that connect their columns. Contains only pure functions.
+
+use super::{LEAF_CODEC, NODES_PER_BLOCK, PURGED_AT};
+use crate::key::Checksum;
+
+/// The schema describes the columns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BlockRow {
+    pub size: Option<u64>,
+    pub small: Option<i64>,
+    pub place: Option<i64>,
+    pub is_damaged: bool,
+    pub checked_at: i64,
+    pub holds: i64,
+    pub released_at: i64,
+    pub is_removed: bool,
+    pub checksum: Option<Checksum>,
+}
+
+/// The numbers are stored, and the SQL statements contain them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// Absent or damaged.
+    Lacking = 0,
+    Unhashed = 1,
+    Intact = 2,
+    /// Its data is intact, but not valid in its codec.
+    Invalid = 3,
+}
+
+/// What is known about the links of a node. The numbers are stored, and the SQL statements contain them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Parsed {
+    Unknown = 0,
+    Known = 1,
+    Invalid = 2,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeRow {
+    pub state: State,
+    pub parsed: Parsed,
+    pub refs: i64,
+    pub is_needed: bool,
+    pub lacks: i64,
+    pub is_whole: bool,
+    pub lease: Option<i64>,
+}
+
+/// A change of a node that its neighbours must count. Each has a partial index of the nodes for which it is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    Acquire,
+    Release,
+    Judge,
+}
+
+/// The sums over all blocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    pub blocks: u64,
+    pub bytes: u64,
+    /// The part of `bytes` that is not in the database.
+    pub file_bytes: u64,
+    pub garbage_bytes: u64,
+    pub damaged: u64,
+}
+
+impl BlockRow {
+    /// What the block adds to each of the [`Totals`], in their order.
+    pub fn shares(&self) -> [i64; 5] {
+        let bytes = self.size.unwrap_or(0).cast_signed();
+        let file_bytes = if self.small.is_none() { bytes } else { 0 };
+        let garbage_bytes = if self.holds == 0 { bytes } else { 0 };
+        [self.size.is_some().into(), bytes, file_bytes, garbage_bytes, self.is_damaged.into()]
+    }
+
+    pub fn state_of_node(&self, parsed: Parsed) -> State {
+        match parsed {
+            _ if self.size.is_none() || self.is_damaged => State::Lacking,
+            _ if self.checked_at == 0 => State::Unhashed,
+            Parsed::Unknown => State::Unhashed,
+            Parsed::Known => State::Intact,
+            Parsed::Invalid => State::Invalid,
+        }
+    }
+
+    /// One of its nodes has become needed. That ends a purge, and a time that lies after the Unix time `now`.
+    pub fn acquire(&mut self, now: i64) {
+        self.holds += 1;
+        self.is_removed = false;
+        self.released_at = self.released_at.min(now).max(0);
+    }
+
+    /// Takes over why and when a block that links to it has been released.
+    pub fn inherit_release(&mut self, above: &BlockRow) {
+        self.is_removed |= above.is_removed;
+        self.released_at = if above.released_at < 0 { PURGED_AT } else { self.released_at.max(above.released_at) };
+    }
+}
+
+impl Parsed {
+    /// What is known about the node with this ID before its block has been read.
+    pub fn at_first(id: i64) -> Parsed {
+        if id % NODES_PER_BLOCK == LEAF_CODEC { Parsed::Known } else { Parsed::Unknown }
+    }
+}
+
+impl NodeRow {
+    pub fn new(id: i64, block: &BlockRow) -> NodeRow {
+        let state = block.state_of_node(Parsed::Unknown);
+        NodeRow {
+            state,
+            parsed: Parsed::at_first(id),
+            refs: 0,
+            is_needed: false,
+            lacks: 0,
+            is_whole: false,
+            lease: None,
+        }
+    }
+
+    pub fn is_due(&self, change: Change) -> bool {
+        match change {
+            Change::Acquire => self.refs > 0 && !self.is_needed,
+            Change::Release => self.refs == 0 && self.is_needed,
+            Change::Judge => self.is_whole != (self.state == State::Intact && self.lacks == 0),
+        }
+    }
+
+    pub fn apply(&mut self, change: Change) {
+        match change {
+            Change::Acquire => self.is_needed = true,
+            Change::Release => {
+                self.is_needed = false;
+                // Garbage must be hashed again before it can be part of a complete copy.
+                if self.state == State::Intact {
+                    self.state = State::Unhashed;
+                }
+            }
+            Change::Judge => self.is_whole = !self.is_whole,
+        }
+    }
+}
