@@ -144,9 +144,13 @@ impl Holds {
 
     /// The hold of an upload that waits for the pins of these roots.
     pub fn waiting(&self, roots: &[Cid]) -> Hold {
+        self.expect_new();
+        Hold::waiting(roots, self.table.now())
+    }
+
+    /// Call this for each hold that is about to begin.
+    pub fn expect_new(&self) {
         self.has_new.notify_one();
-        let note = roots.iter().flat_map(Cid::to_bytes).collect();
-        Hold { stage: Stage::Waiting, since: self.table.now(), note, ..Hold::default() }
     }
 
     /// Records that the pinset has all pins that an upload gets, from this log index on.

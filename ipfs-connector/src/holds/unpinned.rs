@@ -56,7 +56,7 @@ impl Holds {
     }
 
     async fn begin(&self, unpinned: &Unpinned, parts: &[Cid]) -> Result<Hold> {
-        self.has_new.notify_one();
+        self.expect_new();
         let hold = Hold { since: self.table.now(), ..Hold::default() };
         let Some(mut record) = unpinned.record.clone() else { return self.begin_unrecorded(hold, unpinned).await };
         record.copies = vec![self.own_copy(parts)];

@@ -1,5 +1,6 @@
 //! Receives the blocks of an upload, gives them a hold, and retries the pins that were waiting for them.
 
+mod gathering;
 pub mod offers;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use pinfold_proto::connector::{PinnedCall, PutBlocks, UploadTerms};
 use pinfold_proto::ids::CidBytes;
 use tokio::sync::Semaphore;
 
+use self::gathering::{Gathered, gather};
 use crate::error;
 use crate::holds::{Holds, Unpinned};
 use crate::kubo::directory;
@@ -104,6 +106,19 @@ impl Uploads {
         blocks: Blocks,
         received: &Mutex<Received>,
     ) -> error::Result<Stored> {
+        let gathered = if key.is_empty() { gather(blocks).await } else { Gathered::Unfinished(blocks) };
+        let root = received.lock().only_pinned_root();
+        let blocks = match (gathered, root) {
+            (Gathered::All(blocks), Some(root)) => {
+                self.holds.expect_new();
+                let (report, hold) = node.put_finished(blocks, &root).await?;
+                let ending = received.lock().last_message.ending();
+                return self.check_waiting(node, &[root], ending, Stored { report, hold, ..Stored::default() }).await;
+            }
+            (Gathered::All(blocks), None) => stream::iter(blocks).map(Ok).boxed(),
+            (Gathered::Unfinished(blocks), _) => blocks,
+        };
+
         let upload = offers::begin(node, key, &terms).await?;
         let report = upload.put(blocks).await?;
         let mut stored = Stored { report, ..Stored::default() };
@@ -118,11 +133,7 @@ impl Uploads {
         // What the upload has skipped must stay from the check on.
         let Some(unpinned) = unpinned else {
             stored.hold = upload.finish(self.holds.waiting(&roots), &roots).await?;
-            stored.verdict = check(node, &roots, ending).await?;
-            if stored.verdict == Some(Verdict::Incomplete) {
-                self.holds.table.end(&[stored.hold], Release::Unwanted).await?;
-            }
-            return Ok(stored);
+            return self.check_waiting(node, &roots, ending, stored).await;
         };
         let mut dags = None;
         if ending != Ending::Unchecked {
@@ -134,6 +145,21 @@ impl Uploads {
             (stored.hold, stored.parts) = self.holds.keep_in_store(upload, unpinned).await?;
         }
         Ok(stored)
+    }
+
+    /// Ends the hold of an upload that waits for its pin, if the content is incomplete.
+    async fn check_waiting(
+        &self,
+        node: &EmbeddedNode,
+        roots: &[Cid],
+        ending: Ending,
+        stored: Stored,
+    ) -> error::Result<Stored> {
+        let verdict = check(node, roots, ending).await?;
+        if verdict == Some(Verdict::Incomplete) {
+            self.holds.table.end(&[stored.hold], Release::Unwanted).await?;
+        }
+        Ok(Stored { verdict, ..stored })
     }
 
     async fn store_in_kubo(
@@ -268,6 +294,12 @@ impl Received {
         }
         self.last_message = message;
         Ok(blocks)
+    }
+
+    /// The root of a finished upload, if it has only one, and a pin follows.
+    fn only_pinned_root(&self) -> Option<Cid> {
+        let [root] = self.roots()[..] else { return None };
+        (!self.last_message.is_unpinned && self.last_message.ending() != Ending::Interrupted).then_some(root)
     }
 
     fn roots(&self) -> Vec<Cid> {

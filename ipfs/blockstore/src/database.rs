@@ -1,9 +1,9 @@
-//! The database of the store. There is one connection for writing.
+//! The database of the store. There is one connection for writing, whose commits are not synced.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pinfold_base::disk::Disk;
 use pinfold_base::files::sync_folder;
@@ -16,6 +16,7 @@ use crate::clock::{now, unix_seconds};
 use crate::files::{is_unreadable, present};
 use crate::salvage::PAGE_BYTES;
 use crate::schema::{self, SCHEMA};
+use crate::syncing::Syncing;
 use crate::{Result, StoreError};
 
 const FILE: &str = "store.db";
@@ -44,6 +45,8 @@ pub struct Database {
     folder: PathBuf,
     pub writer: SqlitePool,
     pub readers: SqlitePool,
+    /// `None` on a disk that takes no writes.
+    syncing: Option<Syncing>,
     shutdown: Shutdown,
 }
 
@@ -68,14 +71,15 @@ impl Database {
     pub async fn open_read_only(folder: &Path, shutdown: &Shutdown) -> Result<Database> {
         let pool =
             |count| pinfold_sqlite::pool(pinfold_sqlite::frozen_reader(&folder.join(FILE)), count, ACQUIRE_TIMEOUT);
-        let database = Database { writer: pool(1), readers: pool(READERS), ..Database::new(folder, shutdown) };
+        let database =
+            Database { writer: pool(1), readers: pool(READERS), syncing: None, ..Database::new(folder, shutdown) };
         let prepared = database.prepare().await;
         database.opened(prepared)
     }
 
     fn new(folder: &Path, shutdown: &Shutdown) -> Database {
         let path = folder.join(FILE);
-        let mut writing = pinfold_sqlite::writer(&path, WRITER_CACHE_KIB, Durability::AtCommit)
+        let mut writing = pinfold_sqlite::writer(&path, WRITER_CACHE_KIB, Durability::AtCheckpoint)
             .pragma("journal_size_limit", MAX_WAL_BYTES.to_string())
             .pragma("temp_store", "memory");
         if is_nearly_full(folder) {
@@ -89,6 +93,7 @@ impl Database {
             folder: folder.to_owned(),
             writer: pinfold_sqlite::pool(writing, 1, ACQUIRE_TIMEOUT),
             readers: pinfold_sqlite::pool(pinfold_sqlite::reader(&path), READERS, ACQUIRE_TIMEOUT),
+            syncing: Some(Syncing::new(folder.join(format!("{FILE}-wal")))),
             shutdown: shutdown.clone(),
         }
     }
@@ -182,6 +187,20 @@ impl Database {
         self.writer.begin().await
     }
 
+    /// Returns when all commits so far are on disk. The caller must not hold the connection for writing.
+    pub async fn sync(&self) -> sqlx::Result<()> {
+        let Some(syncing) = &self.syncing else { return Ok(()) };
+        syncing.sync(Instant::now(), &self.writer).await
+    }
+
+    /// The same for work that no upload waits for. On a slow disk, it waits so that more callers share a sync.
+    pub async fn sync_soon(&self) -> sqlx::Result<()> {
+        let Some(syncing) = &self.syncing else { return Ok(()) };
+        let since = Instant::now();
+        syncing.rest().await;
+        syncing.sync(since, &self.writer).await
+    }
+
     /// Creates or enlarges the reserve. It takes at most half of the free space.
     pub fn keep_reserve(&self) {
         let path = self.folder.join(RESERVE);
@@ -205,6 +224,9 @@ impl Database {
     pub async fn close(&self) {
         self.readers.close().await;
         self.writer.close().await;
+        if let Some(syncing) = &self.syncing {
+            syncing.close().await;
+        }
     }
 }
 

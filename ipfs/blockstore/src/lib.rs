@@ -26,6 +26,7 @@ mod salvage;
 mod schema;
 pub mod stack;
 pub mod store;
+mod syncing;
 
 pub use activity::{commits, disk_errors};
 pub use clock::now;

@@ -175,7 +175,7 @@ impl<'a> Fill<'a> {
         let blocks =
             blocks.into_iter().map(|block| Verified::unchanged(as_pinned(block.cid(), self.mode), block.into_data()));
         let enqueued = match before {
-            Presence::Absent => self.inner.store.enqueue(blocks.collect(), None).await?,
+            Presence::Absent => self.inner.store.enqueue_for(blocks.collect(), &self.root).await?,
             Presence::Unchecked | Presence::Damaged => self.inner.store.confirm(blocks.collect()).await?,
             Presence::Intact | Presence::Whole => return Ok((std::future::ready(Ok(())).boxed(), parents)),
         };

@@ -22,7 +22,7 @@ use crate::{GcEvent, Keeps, NodeError, Result};
 const UNFINISHED_PIN_EXPIRY: i64 = 7 * 24 * 3600;
 const ROOTS_AT_ONCE: usize = 1000;
 /// Number of blocks that are removed in one transaction. A full disk has space only for small ones.
-const BLOCKS_AT_ONCE: u32 = 512;
+const BLOCKS_AT_ONCE: u32 = 2048;
 const BLOCKS_ON_FULL_DISK: u32 = 16;
 /// A disk with less free space counts as full.
 const MIN_FREE_BYTES: u64 = 1024 * 1024;

@@ -245,6 +245,12 @@ fn start_upkeep(inner: &Arc<Inner>, store: Store) {
 impl Inner {
     /// Verifies and queues blocks. Blocks with an identity CID are not stored.
     async fn enqueue(&self, blocks: Vec<Result<Block>>, hold: &Arc<OpenHold>) -> Result<(PutReport, Enqueued)> {
+        let (report, blocks) = self.check(blocks).await?;
+        Ok((report, self.store.enqueue(blocks, Some(hold)).await?))
+    }
+
+    /// Returns the blocks of an upload that must be stored.
+    async fn check(&self, blocks: Vec<Result<Block>>) -> Result<(PutReport, Vec<Verified>)> {
         self.set_busy();
         let checked = check_in_background(blocks.into_iter().collect::<Result<_>>()?).await;
         let mut blocks: Vec<Verified> = checked.into_iter().collect::<Result<_, _>>()?;
@@ -252,7 +258,7 @@ impl Inner {
 
         let bytes = blocks.iter().map(|block| block.data().len() as u64).sum();
         let report = PutReport { blocks: blocks.len() as u64, bytes, may_be_collected: false };
-        Ok((report, self.store.enqueue(blocks, Some(hold)).await?))
+        Ok((report, blocks))
     }
 
     /// Reads the first blocks of a list from the disk.

@@ -8,7 +8,7 @@ use ipfs_unixfs::{Verified, codec, inline_data, stored_links};
 use pinfold_base::Cid;
 
 use super::EmbeddedNode;
-use crate::{Blocks, PutReport, Result};
+use crate::{Block, Blocks, PutReport, Result};
 
 /// Size of the blocks that are recorded together after they have been hashed.
 const VOUCHED_BYTES: usize = 4 * 1024 * 1024;
@@ -46,6 +46,12 @@ impl EmbeddedNode {
         let hold = if can_continue { self.0.store.upload(key, reservation).await? } else { self.0.store.open_hold() };
         hold.set_holding(holding);
         Ok(Upload { node: self.clone(), hold, can_continue })
+    }
+
+    /// Stores a small upload that has arrived whole, and returns the ID of a hold that waits for the pin of its root.
+    pub async fn put_finished(&self, blocks: Vec<Block>, root: &Cid) -> Result<(PutReport, u64)> {
+        let (report, blocks) = self.0.check(blocks.into_iter().map(Ok).collect()).await?;
+        Ok((report, self.0.store.put_finished(blocks, root).await?))
     }
 
     pub async fn end_upload(&self, key: &[u8]) -> Result<()> {

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use pinfold_base::files::sync_folder;
 
 pub use self::file::{Pack, PackReader};
-pub use self::writer::{CELL_BYTES, NewRecord, OpenPack};
+pub use self::writer::{CELL_BYTES, NewHold, NewRecord, OpenPack};
 use crate::files::present;
 
 pub const PACKS: &str = "packs";

@@ -13,6 +13,8 @@
 //! The data follows. The marker is random and never leaves the disk, and the offset tells a record from a copy of it.
 //! So no content can pass for a record, not even a pack of the same store.
 
+use pinfold_base::Cid;
+
 use crate::key::{Checksum, Key};
 
 const MARKER_BYTES: usize = 8;
@@ -25,6 +27,8 @@ pub enum Kind {
     Block = 1,
     /// The last record of a closed pack. It has no key, and repeats the headers of the other records.
     Table = 2,
+    /// It has no data, and a [`HoldRecord`] in place of the key.
+    Hold = 3,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +80,7 @@ impl Header {
             return None;
         }
         Some(Header {
-            kind: [Kind::Block, Kind::Table].into_iter().find(|known| *known as u8 == kind)?,
+            kind: [Kind::Block, Kind::Table, Kind::Hold].into_iter().find(|known| *known as u8 == kind)?,
             key: Key::from_bytes(key.to_vec()),
             data_bytes: u32::from_le_bytes(*data_bytes),
             checksum: *checksum,
@@ -99,6 +103,44 @@ pub struct Entry {
 impl Entry {
     pub fn end(&self) -> u64 {
         self.offset + self.header.record_bytes()
+    }
+}
+
+/// The hold of an upload that waits for its pin. It matters only until the index has been synced. It names the root by
+/// its place, so it says nothing about content that has been erased.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HoldRecord {
+    pub id: u64,
+    /// The offset of the root's record in the same pack.
+    pub root_offset: u32,
+    pub cid_version: u8,
+    pub codec: u64,
+}
+
+impl HoldRecord {
+    pub fn header(&self) -> Header {
+        let HoldRecord { id, root_offset, cid_version, codec } = self;
+        let fields = [&id.to_le_bytes()[..], &root_offset.to_le_bytes(), &[*cid_version], &codec.to_le_bytes()];
+        Header { kind: Kind::Hold, key: Key::from_bytes(fields.concat()), data_bytes: 0, checksum: Checksum::default() }
+    }
+
+    pub fn of(header: &Header) -> Option<HoldRecord> {
+        let (id, rest) = header.key.as_bytes().split_first_chunk()?;
+        let (root_offset, rest) = rest.split_first_chunk()?;
+        let (cid_version, codec) = rest.split_first()?;
+        Some(HoldRecord {
+            id: u64::from_le_bytes(*id),
+            root_offset: u32::from_le_bytes(*root_offset),
+            cid_version: *cid_version,
+            codec: u64::from_le_bytes(codec.try_into().ok()?),
+        })
+    }
+
+    /// `None` unless the root is among these entries, which are in order.
+    pub fn root(&self, entries: &[Entry]) -> Option<Cid> {
+        let position = entries.binary_search_by_key(&self.root_offset.into(), |entry| entry.offset).ok()?;
+        let hash = *entries[position].header.key.to_cid()?.hash();
+        Cid::new(u64::from(self.cid_version).try_into().ok()?, self.codec, hash).ok()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::Range;
 
-use super::record::{Entry, Header, Kind, find_marker};
+use super::record::{Entry, Header, HoldRecord, Kind, find_marker};
 use super::{PAGE_BYTES, page_down};
 
 const PAGE: usize = PAGE_BYTES as usize;
@@ -32,6 +32,7 @@ impl Pages for &[u8] {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Scanned {
     pub blocks: Vec<Entry>,
+    pub holds: Vec<HoldRecord>,
     /// The ranges that belong to no record, and are not zeros.
     pub junk: Vec<Range<u64>>,
     pub has_unreadable: bool,
@@ -62,8 +63,10 @@ pub fn scan(pages: &impl Pages, marker: u64, range: Range<u64>) -> io::Result<Sc
             let entry = Entry { offset, header };
             offset = entry.end();
             scanned.end = offset;
-            if entry.header.kind == Kind::Block {
-                scanned.blocks.push(entry);
+            match entry.header.kind {
+                Kind::Block => scanned.blocks.push(entry),
+                Kind::Hold => scanned.holds.extend(HoldRecord::of(&entry.header)),
+                Kind::Table => {}
             }
             continue;
         }

@@ -6,11 +6,12 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
+use pinfold_base::Cid;
 use rustix::fs::{fstatfs, fstatvfs};
 
 use super::file::ZEROS_BYTES;
-use super::record::{Entry, Header, Kind, encode_table};
-use super::{Pack, Place, page_up};
+use super::record::{Entry, Header, HoldRecord, Kind, encode_table};
+use super::{Pack, Place, page_down, page_up};
 use crate::key::{Checksum, Key};
 
 /// A pack takes no more records once it has reached one of these limits.
@@ -33,6 +34,15 @@ pub struct NewRecord {
     pub key: Key,
     pub data: Bytes,
     pub checksum: Checksum,
+}
+
+/// The hold of an upload whose root is among the new records.
+#[derive(Clone, Debug)]
+pub struct NewHold {
+    pub id: u64,
+    pub root: Cid,
+    /// The position of the root among the records.
+    pub position: usize,
 }
 
 /// The pack that takes records. If it is dropped, it takes no more.
@@ -63,9 +73,9 @@ impl OpenPack {
     }
 
     /// Returns the pack, and the places of the records when they are on disk.
-    pub fn append(mut self, records: &[NewRecord]) -> io::Result<(OpenPack, Vec<Place>)> {
+    pub fn append(mut self, records: &[NewRecord], holds: &[NewHold]) -> io::Result<(OpenPack, Vec<Place>)> {
         let start = self.end;
-        match self.write(records) {
+        match self.write(records, holds) {
             Ok(places) => Ok((self, places)),
             Err(error) => {
                 // If this fails too, the rest is erased when the pack is closed.
@@ -75,7 +85,7 @@ impl OpenPack {
         }
     }
 
-    fn write(&mut self, records: &[NewRecord]) -> io::Result<Vec<Place>> {
+    fn write(&mut self, records: &[NewRecord], holds: &[NewHold]) -> io::Result<Vec<Place>> {
         let file = &self.pack.file;
         let mut places = Vec::with_capacity(records.len());
         // The bytes from `written` on.
@@ -104,6 +114,16 @@ impl OpenPack {
             }
             places.push(Place { pack: self.pack.id, offset });
             self.entries.push(Entry { offset, header });
+        }
+        for NewHold { id, root, position } in holds {
+            let root_offset = places[*position].offset as u32;
+            let cid_version = u64::from(root.version()) as u8;
+            let header = HoldRecord { id: *id, root_offset, cid_version, codec: root.codec() }.header();
+            // It stays within a page, because erasing one half would leave the other as junk.
+            let end = written + pending.len() as u64;
+            let offset = end.max(page_down(end + header.record_bytes() - 1));
+            pending.resize((offset - written) as usize, 0);
+            header.encode(self.pack.marker, offset, &mut pending);
         }
         let end = page_up(written + pending.len() as u64);
         pending.resize((end - written) as usize, 0);

@@ -332,7 +332,7 @@ impl Store {
                 }
                 writing.flush_if_large().await?;
             }
-            self.shared.commit(writing).await?;
+            self.shared.commit_unsynced(writing).await?;
             Ok(missing.len() as u64)
         };
         let missing = self.shared.run("check the converted pins", work).await?;

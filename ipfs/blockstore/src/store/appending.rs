@@ -7,7 +7,7 @@ use tokio::sync::MutexGuard;
 
 use super::Shared;
 use crate::packs::record::header_bytes;
-use crate::packs::{NewRecord, OpenPack, Place};
+use crate::packs::{NewHold, NewRecord, OpenPack, Place};
 use crate::places;
 
 /// The right to change where blocks are. Take it before the connection for writing, and never drop it while a thread
@@ -53,7 +53,7 @@ impl Placing<'_> {
     }
 
     /// Writes and syncs records.
-    pub async fn append(&mut self, records: Vec<NewRecord>) -> sqlx::Result<Appended> {
+    pub async fn append(&mut self, records: Vec<NewRecord>, holds: Vec<NewHold>) -> sqlx::Result<Appended> {
         let shared = self.shared.clone();
         if records.is_empty() {
             return Ok(Appended { records: Vec::new(), pack: None, shared });
@@ -70,13 +70,15 @@ impl Placing<'_> {
         };
         let pack = shared.in_thread(choose).await?;
         if let Place { pack, offset: 0 } = pack.end() {
-            // After a crash, this tells the pack from one that somebody has copied into the folder.
+            // After a crash, this tells the pack from one that somebody has copied into the folder. The sync also
+            // limits what a start has to replay to one pack.
             let announce = async {
-                places::add(&mut *shared.database.writer.acquire().await?, &shared.packs, pack, &[], Some(0)).await
+                places::add(&mut *shared.database.writer.acquire().await?, &shared.packs, pack, &[], Some(0)).await?;
+                shared.database.sync().await
             };
             announce.await.inspect_err(|_| shared.untidy.notify_one())?;
         }
-        let append = move |shared: &Shared| pack.append(&records).inspect_err(|_| shared.untidy.notify_one());
+        let append = move |shared: &Shared| pack.append(&records, &holds).inspect_err(|_| shared.untidy.notify_one());
         let (pack, places) = shared.in_thread(append).await?;
         Ok(Appended { records: places.into_iter().zip(lengths).collect(), pack: Some(pack), shared })
     }

@@ -2,6 +2,7 @@
 //! whole collection.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use pinfold_base::Cid;
 use sqlx::SqliteConnection;
@@ -18,6 +19,8 @@ use crate::{Result, StoreError, places};
 const RESCUE_HOLD: i64 = 7 * 24 * 3600;
 /// The key in the table `meta` of the running time at which that ends.
 const HELD_UNTIL: &str = "rescued_until";
+/// Number of removed blocks at which a collection erases them before it goes on.
+const MAX_UNERASED_BLOCKS: usize = 16 * 1024;
 
 /// The garbage up to the time `?1`, the oldest first. Rescued blocks, whose time is 1, are included if `?2` is true. The
 /// two ranges let the index skip them.
@@ -114,13 +117,14 @@ impl Store {
         if self.adoption().is_some() {
             return refused("the store is still being converted; see `ctl workers`".to_owned());
         }
+        self.replay_holds().await?;
         loop {
             let shared = self.shared.clone();
             let step =
                 async move { shared.run("remove blocks", step(&shared, cutoff, rescued, limit, max_bytes)).await };
             match to_the_end(step).await? {
                 Step::Done(mut collected) => {
-                    if !collected.removed.is_empty()
+                    if self.is_erasing_due(collected.removed.len(), limit, max_bytes)
                         && let Err(error) = self.erase_removed().await
                     {
                         collected.failures.push(error.to_string());
@@ -137,6 +141,13 @@ impl Store {
                 }
             }
         }
+    }
+
+    /// Erasing after each step would move blocks that the next step removes. So it waits, unless space is short.
+    fn is_erasing_due(&self, removed: usize, limit: u32, max_bytes: u64) -> bool {
+        let unerased = self.shared.unerased_blocks.fetch_add(removed, Ordering::Relaxed) + removed;
+        let is_urgent = max_bytes < u64::MAX || self.shared.database.is_nearly_full();
+        unerased > 0 && (is_urgent || removed < limit as usize || unerased >= MAX_UNERASED_BLOCKS)
     }
 
     /// Frees some space for the index on a full disk. Returns false if that has been done before.
@@ -178,7 +189,7 @@ async fn step(
     let unread = "SELECT EXISTS (SELECT 1 FROM nodes INDEXED BY to_read WHERE state = 1 AND needed AND parsed = 0)";
     let is_settled = writing.settle(shared.settled_at_once()).await?.is_settled();
     if !is_settled || sqlx::query_scalar(unread).fetch_one(&mut *writing).await? {
-        shared.commit(writing).await?;
+        shared.commit_unsynced(writing).await?;
         return Ok(Step::Unsettled);
     }
 
@@ -232,7 +243,7 @@ async fn step(
         sqlx::query("PRAGMA secure_delete = ON").execute(&mut *writing).await?;
     }
     clear_rows(&mut writing, &ids).await?;
-    shared.commit(writing).await?;
+    shared.commit_unsynced(writing).await?;
     if has_purged_rows {
         let finish = sqlx::query("PRAGMA secure_delete = OFF; PRAGMA wal_checkpoint(TRUNCATE)");
         finish.execute(&shared.database.writer).await?;

@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::appending::Placing;
 use super::homes::{self, Home, HomeReader};
@@ -43,6 +44,7 @@ impl Store {
     /// Erases what has been removed, also before a crash. When this returns, that is on disk. If a pack fails, this
     /// goes on with the others. What stays causes a [`warning`](Store::warning).
     pub async fn erase_removed(&self) -> Result<Erased> {
+        self.shared.unerased_blocks.store(0, Ordering::Relaxed);
         let mut total = Erased::default();
         let mut outcome = Ok(());
         let mut after = i64::MIN;
@@ -213,7 +215,7 @@ async fn write_copies(
     old: &[Record],
     copies: Vec<NewRecord>,
 ) -> sqlx::Result<()> {
-    let appended = placing.append(copies).await?;
+    let appended = placing.append(copies, Vec::new()).await?;
     let Some(end) = appended.end() else { return Ok(()) };
     let moved = |(old, (place, length)): (&Record, &(Place, u64))| Record { place: *place, length: *length, ..*old };
     let new: Vec<Record> = old.iter().zip(&appended.records).map(moved).collect();
@@ -225,7 +227,7 @@ async fn write_copies(
     for record in &new {
         writing.change_block(record.block, |block| block.place = Some(record.place.number()));
     }
-    shared.commit(writing).await?;
+    shared.commit_unsynced(writing).await?;
     placing.go_on_after(appended);
     Ok(())
 }
@@ -241,6 +243,8 @@ async fn erase_free(
         return Ok(());
     }
     check_unnamed(shared, pack, &ranges).await?;
+    // After a power cut, the index must not name these pages either.
+    shared.database.sync().await?;
 
     let open = placing.open.take_if(|open| open.end().pack == pack);
     let pages = ranges.clone();

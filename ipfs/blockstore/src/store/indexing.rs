@@ -6,15 +6,16 @@ use std::io;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
+use pinfold_base::Cid;
 use pinfold_base::worker::Run;
 use serde_json::json;
 
-use super::{Shared, Store};
+use super::{Shared, Store, holds};
 use crate::files::{Found, MAX_SMALL_BYTES, is_shortage, is_unreadable};
 use crate::graph::RESCUED_AT;
 use crate::key::Key;
 use crate::lookup::block_id;
-use crate::packs::record::Entry;
+use crate::packs::record::{Entry, HoldRecord};
 use crate::packs::{Pack, Place, page_up};
 use crate::places::{self, PackState, Record};
 use crate::{Result, StoreError};
@@ -25,7 +26,7 @@ const AT_ONCE: usize = 2048;
 /// Which part of a pack is read, and how.
 #[derive(Clone, Copy, Debug)]
 enum Part {
-    /// The records from this offset on were never acknowledged, or their transactions are lost. They may be torn.
+    /// The records from this offset on were never acknowledged, or their commits are lost. They may be torn.
     Tail(u64),
     /// The index has been lost, or the pack has been copied in. Only the headers are read, and nothing is given up.
     All,
@@ -34,6 +35,8 @@ enum Part {
 #[derive(Default)]
 struct Contents {
     blocks: Vec<Entry>,
+    /// The ID and the root of each hold.
+    holds: Vec<(u64, Cid)>,
     /// What must be erased.
     waste: Vec<Range<u64>>,
     has_unreadable: bool,
@@ -47,6 +50,7 @@ impl Store {
             self.index_pack(pack, indexed.map_or(Part::All, Part::Tail), run.as_deref_mut()).await?;
         }
         self.shared.has_unindexed_packs.store(false, Ordering::Relaxed);
+        self.shared.replay.lock().finish();
         Ok(())
     }
 
@@ -60,7 +64,7 @@ impl Store {
     }
 
     /// Each pack comes with the offset up to which it is indexed, if this index has seen it being written.
-    async fn unclosed_packs(&self) -> sqlx::Result<BTreeMap<u32, Option<u64>>> {
+    pub(super) async fn unclosed_packs(&self) -> sqlx::Result<BTreeMap<u32, Option<u64>>> {
         let placing = self.shared.placing().await;
         let mut packs: BTreeMap<u32, Option<u64>> = self.shared.packs.ids().into_iter().map(|id| (id, None)).collect();
         let query = sqlx::query_as("SELECT id, indexed, state FROM packs");
@@ -101,7 +105,10 @@ impl Store {
             places::doom_ranges(&mut writing, pack, &contents.waste).await?;
             let state = if contents.has_unreadable { PackState::Unreadable } else { PackState::Changed };
             places::set_state(&mut writing, pack, state).await?;
-            writing.commit().await
+            for (id, root) in &contents.holds {
+                holds::save_waiting(&self.shared, &mut writing, *id, root).await?;
+            }
+            self.shared.commit_unsynced(writing).await.map(drop)
         };
         self.shared.run("close a pack", close).await
     }
@@ -162,7 +169,7 @@ impl Store {
             self.shared.hold_rescued(&mut writing).await?;
         }
         places::add(&mut writing, &self.shared.packs, pack, &records, None).await?;
-        self.shared.commit(writing).await?;
+        self.shared.commit_unsynced(writing).await?;
         Ok(twins)
     }
 
@@ -221,6 +228,10 @@ fn read_contents(shared: &Shared, pack: u32, part: Part) -> io::Result<Contents>
             Err(error) if is_shortage(&error) => return Err(error),
             Err(_) => contents.has_unreadable = true,
         }
+    }
+    if pack <= shared.replay.lock().last_pack {
+        let with_root = |hold: &HoldRecord| Some((hold.id, hold.root(&contents.blocks)?));
+        contents.holds = scanned.holds.iter().filter_map(with_root).collect();
     }
     if !contents.has_unreadable {
         contents.waste = places::merged(waste);

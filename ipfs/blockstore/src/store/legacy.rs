@@ -53,7 +53,9 @@ pub(super) async fn take_over(shared: &Arc<Shared>) -> Result<()> {
             set(&mut connection, IS_SET_UP, 1).await?;
         }
 
+        drop(connection);
         if format != Some(2) {
+            shared.database.sync().await?;
             let old = folder.clone();
             shared.blocking(move |files| tidy(&old, files)).await?;
             leave_notice(&folder).await?;

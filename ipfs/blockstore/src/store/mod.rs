@@ -2,6 +2,7 @@
 
 mod adoption;
 mod appending;
+mod batches;
 mod caching;
 mod checksums;
 mod collection;
@@ -21,6 +22,7 @@ mod pins;
 mod put;
 mod read;
 mod rebuild;
+mod replay;
 mod scrub;
 mod space;
 #[cfg(test)]
@@ -31,7 +33,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -115,8 +117,11 @@ struct Shared {
     tidying: tokio::sync::Mutex<()>,
     /// Whether a rebuild has not found all records yet.
     has_unindexed_packs: AtomicBool,
+    replay: Mutex<replay::Replay>,
     /// Signals that a pack must be closed, erased or compacted.
     untidy: Notify,
+    /// Number of blocks that collections have removed since the last erasing.
+    unerased_blocks: AtomicUsize,
     /// What must happen so that the rest of the removed blocks can be erased.
     unerased: Mutex<Option<String>>,
     cache: Cache,
@@ -171,22 +176,9 @@ impl Store {
         store.load_uploads().await?;
         if !store.shared.options.is_read_only {
             store.replay_journals().await?;
-            store.index_last_packs().await?;
         }
+        store.replay().await?;
         Ok(store)
-    }
-
-    /// A full or failing disk does not keep the store from opening. A rebuild indexes the packs later.
-    async fn index_last_packs(&self) -> Result<()> {
-        if self.is_rebuilding() {
-            return Ok(());
-        }
-        match self.index_packs(None).await {
-            Err(error @ StoreError::Closed(_)) => return Err(error),
-            Err(error) => tracing::warn!(%error, "cannot close the last packs; retrying later"),
-            Ok(()) => {}
-        }
-        Ok(())
     }
 
     /// Whether a folder contains a store of any format, or what is left of one.
@@ -221,7 +213,10 @@ impl Store {
 
     /// Returns the running time. After a restart, the clock continues from there.
     pub async fn save_running_time(&self) -> Result<i64> {
-        let work = async { self.shared.clock.stamp(&mut *self.shared.database.writer.acquire().await?).await };
+        let work = async {
+            let time = self.shared.clock.stamp(&mut *self.shared.database.writer.acquire().await?).await?;
+            self.shared.database.sync().await.map(|()| time)
+        };
         self.shared.run("save the time", work).await
     }
 
@@ -259,12 +254,14 @@ impl Shared {
         let old_databases = rebuild::find_old_databases(&options.folder).map_err(cannot_open)?;
         let packs = Packs::open(&options.folder).map_err(cannot_open)?;
         let shared = Arc::new(Shared {
+            replay: Mutex::default(),
             packs,
             open_pack: tokio::sync::Mutex::default(),
             indexing: tokio::sync::Mutex::default(),
             tidying: tokio::sync::Mutex::default(),
             has_unindexed_packs: AtomicBool::new(false),
             untidy: Notify::new(),
+            unerased_blocks: AtomicUsize::new(0),
             unerased: Mutex::default(),
             cache: Cache::new(&options.folder),
             options,
@@ -305,6 +302,7 @@ impl Shared {
             Ok(())
         })
         .await?;
+        self.replay.lock().last_pack = self.packs.ids().last().copied().unwrap_or(0);
         let is_rebuild = self.adoption.lock().is_some_and(|adoption| adoption.is_rebuild);
         self.has_unindexed_packs.store(is_rebuild && !self.packs.ids().is_empty(), Ordering::Relaxed);
         self.load_totals(&mut connection).await
@@ -324,8 +322,15 @@ impl Shared {
         Ok(Writing::new(self.database.begin().await?))
     }
 
-    /// Returns once the changes are on disk. Returns whether they have been passed on completely.
-    async fn commit(&self, mut writing: Writing) -> sqlx::Result<bool> {
+    /// Returns once the changes are on disk. After an error, they may be visible all the same.
+    async fn commit(&self, writing: Writing) -> sqlx::Result<()> {
+        self.commit_unsynced(writing).await?;
+        self.database.sync().await
+    }
+
+    /// A power cut may undo the changes, and all later ones, until the next sync. Returns whether they have been passed
+    /// on completely.
+    async fn commit_unsynced(&self, mut writing: Writing) -> sqlx::Result<bool> {
         let summary = writing.settle(self.settled_at_once()).await?;
         let (is_settled, totals) = (summary.is_settled(), summary.totals);
         // The next transaction must find the new totals, and may begin as soon as this one has ended.
@@ -354,7 +359,7 @@ impl Shared {
     async fn settle_some(&self) -> Result<bool> {
         let work = async {
             let writing = self.begin().await?;
-            self.commit(writing).await
+            self.commit_unsynced(writing).await
         };
         self.run("count links", work).await
     }

@@ -142,7 +142,12 @@ impl Store {
     async fn change(&self, cid: &Cid, step: Step) -> Result<bool> {
         let (answer, answered) = oneshot::channel();
         self.pin_changes.send(Change { cid: *cid, step, answer }).await.map_err(|_| closed())?;
-        answered.await.map_err(|_| closed())?
+        let is_covered = answered.await.map_err(|_| closed())??;
+        // Nobody is told of an unfinished pin, and its owner starts it again after a power cut.
+        if is_covered || matches!(step, Step::Removed) {
+            self.shared.run("write pins", self.shared.database.sync_soon()).await?;
+        }
+        Ok(is_covered)
     }
 
     /// Records that all blocks of a pin have been hashed since this Unix time.
@@ -261,7 +266,7 @@ async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
     let last_id: i64 = sqlx::query_scalar("SELECT ifnull(max(id), 0) FROM pins").fetch_one(&mut *writing).await?;
     let updates = Updates::between(&before, after, last_id);
     updates.write(shared, &mut writing).await?;
-    shared.commit(writing).await?;
+    shared.commit_unsynced(writing).await?;
     Ok(outcomes)
 }
 

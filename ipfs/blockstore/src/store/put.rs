@@ -1,25 +1,19 @@
-//! Stores blocks. Callers prepare their blocks in parallel, and one task appends what has queued up to a pack, syncs
-//! it once, and then commits the rows. A few blocks pass many.
+//! Queues blocks. Callers prepare their blocks in parallel, and one task stores what has queued up in
+//! [batches](super::batches). A few blocks pass many.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use ipfs_unixfs::Verified;
-use pinfold_base::size::size_text;
-use sqlx::SqliteConnection;
+use pinfold_base::Cid;
 use tokio::sync::{mpsc, oneshot};
 
-use super::homes::{Home, HomeReader};
-use super::{Holding, OpenHold, Shared, Store, closed, consistency};
-use crate::clock::now;
-use crate::files::{MAX_SMALL_BYTES, is_shortage};
-use crate::graph::{NODES_PER_BLOCK, Node, Parsed, Writing, for_list, list};
-use crate::key::{Checksum, Key, function_number};
-use crate::lookup::{block_id, key_list};
-use crate::packs::{NewRecord, Place};
-use crate::places::{self, Record};
-use crate::{Result, StoreError};
+use super::{OpenHold, Shared, Store, batches, closed};
+use crate::Result;
+use crate::files::MAX_SMALL_BYTES;
+use crate::graph::Node;
+use crate::key::{Checksum, Key};
 
 /// Maximum size of the blocks that are queued or being written. When it is reached, callers wait.
 pub(super) const QUEUED_BYTES: usize = 32 * 1024 * 1024;
@@ -38,8 +32,13 @@ const FEW_ROWS: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) enum Origin {
     Upload(Arc<OpenHold>),
-    /// A pin needs them already.
-    Fetched,
+    /// They are all blocks of an upload, which gets the hold with this ID and waits for the pin of its root.
+    Finished {
+        hold: u64,
+        root: Box<Cid>,
+    },
+    /// A pin needs them already. It may be known by the key of its root.
+    Fetched(Option<Key>),
     /// They have just been read from this store.
     Disk,
     /// The same, for an upload.
@@ -50,27 +49,37 @@ pub(super) enum Origin {
 
 impl Origin {
     /// Whether the blocks are not on this disk yet.
-    fn is_new(&self) -> bool {
+    pub fn is_new(&self) -> bool {
         match self {
-            Origin::Upload(_) | Origin::Fetched => true,
+            Origin::Upload(_) | Origin::Finished { .. } | Origin::Fetched(_) => true,
             Origin::Disk | Origin::Vouched(_) | Origin::Adopted(_) => false,
+        }
+    }
+
+    /// Equal for blocks that will be read together.
+    fn source(&self) -> (u64, Option<&Key>) {
+        match self {
+            Origin::Upload(hold) | Origin::Vouched(hold) => (hold.id(), None),
+            Origin::Finished { hold, .. } => (*hold, None),
+            Origin::Fetched(pin) => (0, pin.as_ref()),
+            Origin::Disk | Origin::Adopted(_) => (0, None),
         }
     }
 }
 
 /// A block that is ready to be written.
-struct Arrival {
-    node: Node,
-    data: Bytes,
+pub(super) struct Arrival {
+    pub node: Node,
+    pub data: Bytes,
     /// `None` if the links cannot be read.
-    children: Option<Vec<Node>>,
-    checksum: Checksum,
+    pub children: Option<Vec<Node>>,
+    pub checksum: Checksum,
 }
 
 /// Blocks that are stored together or not at all.
 pub(super) struct Group {
-    arrivals: Vec<Arrival>,
-    origin: Origin,
+    pub arrivals: Vec<Arrival>,
+    pub origin: Origin,
     answer: oneshot::Sender<Result<()>>,
     rows: usize,
 }
@@ -91,9 +100,22 @@ impl Store {
     pub async fn enqueue(&self, blocks: Vec<Verified>, hold: Option<&Arc<OpenHold>>) -> Result<Enqueued> {
         let origin = match hold {
             Some(hold) => Origin::Upload(hold.clone()),
-            None => Origin::Fetched,
+            None => Origin::Fetched(None),
         };
         self.enqueue_from(blocks, origin).await
+    }
+
+    /// The same for the blocks that a pin has fetched. They stay together on the disk.
+    pub async fn enqueue_for(&self, blocks: Vec<Verified>, pin: &Cid) -> Result<Enqueued> {
+        self.enqueue_from(blocks, Origin::Fetched(Some(Key::of(pin)))).await
+    }
+
+    /// Stores all blocks of a small upload, and a [waiting](super::Hold::waiting) hold for the DAG below `root`, with one
+    /// sync. Returns the ID of the hold.
+    pub async fn put_finished(&self, blocks: Vec<Verified>, root: &Cid) -> Result<u64> {
+        let hold = self.shared.open_holds.use_id(0);
+        self.enqueue_from(blocks, Origin::Finished { hold, root: Box::new(*root) }).await?.on_disk().await?;
+        Ok(hold)
     }
 
     /// Adds blocks to a hold that were just read from the store and found intact.
@@ -143,10 +165,12 @@ impl Store {
     async fn write_in_groups(&self, arrivals: Vec<Arrival>, origin: &Origin) -> Result<()> {
         let mut answers = Vec::new();
         let mut arrivals = arrivals.into_iter().peekable();
-        while arrivals.peek().is_some() {
+        // A finished upload is exactly one group, even if it has no blocks.
+        let is_finished = matches!(origin, Origin::Finished { .. });
+        while arrivals.peek().is_some() || (is_finished && answers.is_empty()) {
             let (answer, answered) = oneshot::channel();
             let mut group = Group { arrivals: Vec::new(), origin: origin.clone(), answer, rows: 0 };
-            while group.rows < GROUP_ROWS
+            while (is_finished || group.rows < GROUP_ROWS)
                 && let Some(arrival) = arrivals.next()
             {
                 group.rows += 1 + arrival.children.as_ref().map_or(0, Vec::len);
@@ -173,7 +197,7 @@ impl Arrival {
         Arrival { checksum: node.key.checksum(&data), node, data, children }
     }
 
-    fn is_small(&self) -> bool {
+    pub fn is_small(&self) -> bool {
         self.data.len() <= MAX_SMALL_BYTES
     }
 }
@@ -188,14 +212,15 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Gro
         }
         waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
         let mut batch = next_batch(&mut waiting);
-        let outcome = shared.run("store blocks", write(&shared, &mut batch)).await;
+        let outcome = shared.run("store blocks", batches::write(&shared, &mut batch)).await;
         for group in batch {
             group.end(outcome.clone());
         }
     }
 }
 
-/// Takes the oldest group, then those with few rows, and then the others in their order.
+/// Takes the oldest group, then those with few rows, and then the others in their order. The groups of each
+/// upload or pin become neighbours.
 fn next_batch(waiting: &mut VecDeque<Group>) -> Vec<Group> {
     let mut batch = Vec::new();
     let mut rows = 0;
@@ -213,227 +238,13 @@ fn next_batch(waiting: &mut VecDeque<Group>) -> Vec<Group> {
         searched += waiting.iter().skip(searched).take_while(|group| group.rows > FEW_ROWS).count();
         next = waiting.remove(searched).or_else(|| waiting.pop_front());
     }
+    batch.sort_by(|one, other| one.origin.source().cmp(&other.origin.source()));
     batch
 }
 
 impl Group {
-    fn end(self, outcome: Result<()>) {
+    pub fn end(self, outcome: Result<()>) {
         drop(self.origin);
         let _ = self.answer.send(outcome);
     }
-}
-
-/// What the index says about a block that the store has.
-#[derive(Clone)]
-struct Stored {
-    home: Home,
-    /// The ID of its row in the table `small`, and the function in that row.
-    small: Option<(i64, Option<i64>)>,
-}
-
-async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx::Result<()> {
-    let mut placing = shared.placing().await;
-    let stored = read_stored(&mut *shared.database.writer.acquire().await?, batch).await?;
-    refuse_excess(shared, batch, &stored);
-    let arrivals: Vec<(&Arrival, &Origin)> =
-        batch.iter().flat_map(|group| group.arrivals.iter().map(|arrival| (arrival, &group.origin))).collect();
-
-    let new = without_intact(shared, &arrivals, &stored).await?;
-    let keys: Vec<Key> = new.iter().map(|record| record.key.clone()).collect();
-    let appended = placing.append(new).await?;
-    let places: HashMap<&Key, (Place, u64)> = keys.iter().zip(appended.records.iter().copied()).collect();
-
-    let mut writing = shared.begin().await?;
-    let replaced: Vec<Key> = keys.iter().filter(|key| stored.contains_key(key)).cloned().collect();
-    give_up_homes(&mut writing, &replaced, &stored).await?;
-    let nodes: Vec<&Node> = arrivals.iter().map(|(arrival, _)| &arrival.node).collect();
-    let ids = writing.node_ids(&nodes).await?;
-    write_links(&mut writing, &arrivals, &ids).await?;
-
-    let mut records = BTreeMap::new();
-    let time = now();
-    for ((arrival, origin), id) in arrivals.iter().zip(ids) {
-        let block = id / NODES_PER_BLOCK;
-        let place = places.get(&arrival.node.key).map(|&(place, length)| {
-            records.insert(place, Record { place, length, block });
-            place.number()
-        });
-        writing.set_parsed(id, if arrival.children.is_some() { Parsed::Known } else { Parsed::Invalid });
-        writing.change_data(block, |row| {
-            row.size = Some(arrival.data.len() as u64);
-            row.is_damaged = false;
-            row.checked_at = time;
-            row.checksum = Some(arrival.checksum).filter(|_| !arrival.is_small());
-            if place.is_some() {
-                row.place = place;
-                row.small = None;
-            }
-            if let Origin::Adopted(since) = origin
-                && row.holds == 0
-            {
-                row.released_at = row.released_at.max(*since);
-            }
-        });
-    }
-    if let Some(end) = appended.end() {
-        let records = Vec::from_iter(records.into_values());
-        places::add(&mut writing, &shared.packs, end.pack, &records, Some(end.offset)).await?;
-    }
-    let added = arrivals.len().saturating_sub(stored.len());
-    shared.merging.advance(&mut writing, added as u64, shared.usage().blocks).await?;
-    shared.commit(writing).await?;
-    placing.go_on_after(appended);
-
-    if !replaced.is_empty() {
-        shared.untidy.notify_one();
-        let files: Vec<Key> = replaced.into_iter().filter(|key| matches!(stored[key].home, Home::File)).collect();
-        // A file that stays is removed by the next scrub.
-        let _ = shared.blocking(move |store| store.remove(&files)).await;
-    }
-    Ok(())
-}
-
-/// Returns those blocks of a batch that the store has already.
-async fn read_stored(connection: &mut SqliteConnection, batch: &[Group]) -> sqlx::Result<HashMap<Key, Stored>> {
-    type Columns = (Vec<u8>, Option<i64>, u64, Option<i64>, Option<i64>, Option<Vec<u8>>);
-    let query = concat!(
-        "SELECT b.hash, b.place, b.size, s.id, s.function, s.data FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
-        block_id!("j.value"),
-        "
-        LEFT JOIN small s ON s.id = b.small WHERE b.size IS NOT NULL"
-    );
-    let keys = key_list(batch.iter().flat_map(|group| &group.arrivals).map(|arrival| &arrival.node.key));
-    let rows: Vec<Columns> = sqlx::query_as(query).bind(keys).fetch_all(connection).await?;
-    let stored = |(hash, place, size, id, function, data): Columns| {
-        (Key::from_bytes(hash), Stored { home: Home::of(place, Some(size), data), small: id.map(|id| (id, function)) })
-    };
-    Ok(rows.into_iter().map(stored).collect())
-}
-
-/// Returns the blocks that must be written, each once: those that are new, and those whose record on the disk differs.
-async fn without_intact(
-    shared: &Arc<Shared>,
-    arrivals: &[(&Arrival, &Origin)],
-    stored: &HashMap<Key, Stored>,
-) -> sqlx::Result<Vec<NewRecord>> {
-    let has_unknown_files = shared.adoption.lock().is_some();
-    let mut seen = HashSet::new();
-    let mut candidates = Vec::new();
-    for (arrival, origin) in arrivals.iter().filter(|(arrival, _)| seen.insert(&arrival.node.key)) {
-        let key = &arrival.node.key;
-        let may_be_file = (has_unknown_files || !origin.is_new()).then_some(Home::File);
-        let home = stored.get(key).map_or(may_be_file, |stored| Some(stored.home.clone()));
-        // The small files of format 1 move into packs. A row with a wrong function could not be rescued.
-        let function = stored.get(key).and_then(|stored| stored.small?.1);
-        let home = home.filter(|home| match home {
-            Home::Pack { .. } => true,
-            Home::Row(_) => function == key.to_cid().as_ref().map(function_number),
-            Home::File => !arrival.is_small(),
-        });
-        candidates.push((NewRecord { key: key.clone(), data: arrival.data.clone(), checksum: arrival.checksum }, home));
-    }
-    if candidates.iter().all(|(_, home)| home.is_none()) {
-        return Ok(candidates.into_iter().map(|(record, _)| record).collect());
-    }
-
-    let compare = move |shared: &Shared| {
-        let mut reader = HomeReader::new(shared);
-        let mut new = Vec::new();
-        for (record, home) in candidates {
-            let lacks_header = reader.lacks_header(&record.key, home.as_ref().and_then(Home::place))?;
-            match home.map_or(Ok(None), |home| reader.read(&record.key, home)) {
-                Ok(Some(data)) if data == record.data && !lacks_header => {}
-                Err(error) if is_shortage(&error) => return Err(error),
-                Ok(_) | Err(_) => new.push(record),
-            }
-        }
-        Ok(new)
-    };
-    shared.in_thread(compare).await
-}
-
-/// Removes the records and the rows that new copies of these blocks replace.
-async fn give_up_homes(
-    connection: &mut SqliteConnection,
-    keys: &[Key],
-    stored: &HashMap<Key, Stored>,
-) -> sqlx::Result<()> {
-    let with_data: Vec<Key> = keys.iter().filter(|key| !matches!(stored[*key].home, Home::File)).cloned().collect();
-    if with_data.is_empty() {
-        return Ok(());
-    }
-    consistency::check_places(connection, &with_data).await?;
-    places::doom(connection, &Vec::from_iter(keys.iter().filter_map(|key| stored[key].home.place()))).await?;
-    let rows: Vec<i64> = keys.iter().filter_map(|key| Some(stored[key].small?.0)).collect();
-    for_list(connection, "DELETE FROM small WHERE id IN (SELECT value FROM json_each(?))", &list(&rows)).await?;
-    Ok(())
-}
-
-/// Ends the groups that do not fit into the storage limit.
-fn refuse_excess(shared: &Shared, batch: &mut Vec<Group>, stored: &HashMap<Key, Stored>) {
-    let usage = shared.usage();
-    let mut used = usage.bytes;
-    let mut counted = HashSet::new();
-    for group in std::mem::take(batch) {
-        let mut new = HashMap::new();
-        for arrival in &group.arrivals {
-            let key = &arrival.node.key;
-            if !stored.contains_key(key) && !counted.contains(key) {
-                new.insert(key.clone(), arrival.data.len() as u64);
-            }
-        }
-
-        let bytes: u64 = if group.origin.is_new() { new.values().sum() } else { 0 };
-        if bytes == 0 || used + bytes <= usage.max_bytes {
-            used += bytes;
-            counted.extend(new.into_keys());
-            batch.push(group);
-        } else {
-            group.end(Err(StoreError::DiskFull(format!(
-                "embedded node: cannot store a block: the storage limit is reached ({} of {} are used)",
-                size_text(used),
-                size_text(usage.max_bytes)
-            ))));
-        }
-    }
-}
-
-/// What one hold gets from a batch.
-#[derive(Default)]
-struct Held {
-    nodes: Vec<i64>,
-    /// The children of these nodes.
-    below: HashSet<i64>,
-}
-
-/// Links the nodes to their children, and adds them to their holds. With [`Holding::OwnBlocks`], a hold gets a block
-/// without its links unless it holds all children with theirs.
-async fn write_links(writing: &mut Writing, arrivals: &[(&Arrival, &Origin)], ids: &[i64]) -> sqlx::Result<()> {
-    let mut links = Vec::new();
-    for ((arrival, _), id) in arrivals.iter().zip(ids) {
-        links.extend(arrival.children.iter().flatten().map(|child| (*id, child)));
-    }
-    let all_children = writing.link(&links).await?;
-
-    let mut left = all_children.as_slice();
-    let mut arrived_under = HashMap::new();
-    let mut held = HashMap::<i64, Held>::new();
-    for ((arrival, origin), &id) in arrivals.iter().zip(ids) {
-        let children;
-        (children, left) = left.split_at(arrival.children.as_ref().map_or(0, Vec::len));
-        let (Origin::Upload(hold) | Origin::Vouched(hold)) = origin else { continue };
-        let held = held.entry(hold.id).or_default();
-        let is_own = |child: &i64| arrived_under.get(child).copied().or(writing.lease(*child)) == Some(hold.id);
-        if hold.holding() == Holding::OwnBlocks && !children.iter().all(is_own) {
-            held.nodes.extend(writing.node_ids(&[&arrival.node.without_links()]).await?);
-            continue;
-        }
-        arrived_under.insert(id, hold.id);
-        held.nodes.push(id);
-        held.below.extend(children);
-    }
-    for (hold, Held { nodes, below }) in held {
-        writing.add_to_hold(hold, &nodes, &below).await?;
-    }
-    Ok(())
 }

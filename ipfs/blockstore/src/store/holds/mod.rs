@@ -85,6 +85,11 @@ pub struct Hold {
 type Columns = (i64, u8, i64, bool, bool, String, i64, i64, Vec<u8>);
 
 impl Hold {
+    /// The hold of an upload that waits for the pins of these roots, which are its note.
+    pub fn waiting(roots: &[Cid], since: i64) -> Hold {
+        Hold { stage: Stage::Waiting, since, note: roots.iter().flat_map(Cid::to_bytes).collect(), ..Hold::default() }
+    }
+
     fn of((id, stage, since, is_kept, is_closed, user, bytes, number, note): Columns) -> sqlx::Result<Hold> {
         let stage = *Stage::ALL.get(stage as usize).ok_or_else(|| contradiction("a hold has an invalid stage"))?;
         let [id, bytes, number] = [id, bytes, number].map(i64::cast_unsigned);
@@ -131,6 +136,10 @@ impl Store {
 
     /// Changes holds, unless they have ended.
     pub async fn update_holds(&self, holds: Vec<Hold>) -> Result<()> {
+        // If a power cut undoes this stage, the hold only lasts longer.
+        if holds.iter().all(|hold| hold.stage == Stage::Pinned) {
+            return self.change_holds_unsynced(vec![Change::Update(holds)]).await;
+        }
         self.change_holds(vec![Change::Update(holds)]).await
     }
 
@@ -150,6 +159,11 @@ impl Store {
     }
 
     async fn change_holds(&self, changes: Vec<Change>) -> Result<()> {
+        self.change_holds_unsynced(changes).await?;
+        self.shared.run("record an upload", self.shared.database.sync()).await
+    }
+
+    async fn change_holds_unsynced(&self, changes: Vec<Change>) -> Result<()> {
         let (answer, answered) = oneshot::channel();
         self.hold_changes.send(Request { changes, answer }).await.map_err(|_| closed())?;
         answered.await.map_err(|_| closed())?
@@ -199,7 +213,10 @@ impl Store {
     }
 
     pub async fn set_mark(&self, name: &str, value: i64) -> Result<()> {
-        let work = async { set(&mut *self.shared.database.writer.acquire().await?, name, value).await };
+        let work = async {
+            set(&mut *self.shared.database.writer.acquire().await?, name, value).await?;
+            self.shared.database.sync().await
+        };
         self.shared.run("write the index", work).await
     }
 }
@@ -212,7 +229,7 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Req
             for change in requests.iter().flat_map(|request| &request.changes) {
                 write(&shared, &mut writing, change).await?;
             }
-            shared.commit(writing).await.map(drop)
+            shared.commit_unsynced(writing).await.map(drop)
         };
         let outcome = shared.run("record an upload", work).await;
         for request in requests.drain(..) {
@@ -220,6 +237,12 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Req
             let _ = request.answer.send(outcome.clone());
         }
     }
+}
+
+/// Saves the hold of an upload that waits for the pin of its only root.
+pub(super) async fn save_waiting(shared: &Shared, writing: &mut Writing, id: u64, root: &Cid) -> sqlx::Result<()> {
+    let hold = Hold { id: shared.open_holds.use_id(id), ..Hold::waiting(&[*root], shared.clock.time()) };
+    write(shared, writing, &Change::Save(hold, Node::roots(root, PinMode::Recursive))).await
 }
 
 async fn write(shared: &Shared, writing: &mut Writing, change: &Change) -> sqlx::Result<()> {

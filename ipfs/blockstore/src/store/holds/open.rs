@@ -43,7 +43,7 @@ impl OpenHolds {
     }
 
     /// Returns `id`, or a new ID if that is 0.
-    pub(super) fn use_id(&self, id: u64) -> u64 {
+    pub(in crate::store) fn use_id(&self, id: u64) -> u64 {
         if id == 0 {
             return self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         }
@@ -133,7 +133,7 @@ impl Store {
         let work = async {
             let mut writing = self.shared.begin().await?;
             writing.link(&links).await?;
-            self.shared.commit(writing).await?;
+            self.shared.commit_unsynced(writing).await?;
             Ok(())
         };
         self.shared.run("protect blocks", work).await
@@ -196,7 +196,7 @@ impl Store {
                 let without_rows: Vec<i64> =
                     sqlx::query_scalar(query).bind(list(&dropped)).fetch_all(&mut *writing).await?;
                 writing.release_holds(&without_rows, why, &self.shared.clock).await?;
-                self.shared.commit(writing).await
+                self.shared.commit_unsynced(writing).await
             };
             self.shared.run("release uploads", work).await?;
             open_holds.dropped.lock().retain(|id| !dropped.contains(id));

@@ -10,6 +10,7 @@ mod model;
 mod packs;
 mod power_cuts;
 mod rebuild;
+mod replay;
 mod uploads;
 
 use std::fs;

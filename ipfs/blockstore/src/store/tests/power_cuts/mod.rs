@@ -34,6 +34,8 @@ enum Promise {
 enum Step {
     Pin(usize),
     Upload(usize),
+    /// An upload that is acknowledged after one sync.
+    SmallUpload(usize),
     Remove(usize),
     Purge(usize),
     Collect,
@@ -65,7 +67,14 @@ impl History {
 
     fn step(&mut self) -> Step {
         let dag = self.random.random_range(0..DAGS);
-        let steps = [Step::Pin(dag), Step::Pin(dag), Step::Upload(dag), Step::Remove(dag), Step::Purge(dag)];
+        let steps = [
+            Step::Pin(dag),
+            Step::Pin(dag),
+            Step::Upload(dag),
+            Step::SmallUpload(dag),
+            Step::Remove(dag),
+            Step::Purge(dag),
+        ];
         *[&steps[..], &[Step::Collect, Step::Compact]].concat().choose(&mut self.random).unwrap()
     }
 
@@ -84,8 +93,13 @@ impl History {
                 self.promises.retain(|known, promise| *known != dag || *promise != Promise::Purged);
                 let (blocks, open) = (&self.dags[dag], store.open_hold());
                 store.enqueue(blocks.clone(), Some(&open)).await?.on_disk().await?;
-                let hold = Hold { number: dag as u64, ..Hold::default() };
-                Ok(Some((dag, Promise::Held(store.save_hold(hold, &[*blocks[0].cid()], Some(&open)).await?))))
+                let roots = [*blocks[0].cid()];
+                Ok(Some((dag, Promise::Held(store.save_hold(Hold::waiting(&roots, 0), &roots, Some(&open)).await?))))
+            }
+            Step::SmallUpload(dag) => {
+                self.promises.retain(|known, promise| *known != dag || *promise != Promise::Purged);
+                let blocks = &self.dags[dag];
+                Ok(Some((dag, Promise::Held(store.put_finished(blocks.clone(), blocks[0].cid()).await?))))
             }
             Step::Remove(dag) => self.remove(store, dag).await.map(|()| None),
             Step::Purge(dag) => {
@@ -112,8 +126,8 @@ impl History {
     async fn remove(&mut self, store: &Store, dag: usize) -> Result<()> {
         self.promises.retain(|known, promise| *known != dag || *promise == Promise::Purged);
         store.pin_removed(self.dags[dag][0].cid()).await?;
-        let holds = store.holds_after(Stage::default(), 0).await?;
-        let ids: Vec<u64> = holds.iter().filter(|hold| hold.number == dag as u64).map(|hold| hold.id).collect();
+        let (root, holds) = (self.dags[dag][0].cid().to_bytes(), store.holds_after(Stage::Waiting, 0).await?);
+        let ids: Vec<u64> = holds.iter().filter(|hold| hold.note == root).map(|hold| hold.id).collect();
         store.end_holds(&ids, Release::Expired).await
     }
 
