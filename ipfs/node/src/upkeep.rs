@@ -45,11 +45,11 @@ pub async fn convert(store: Store, worker: Worker) {
     }
 }
 
-/// Erases what repairs and crashes have left in the packs, and compacts the sparse ones.
+/// Erases what repairs and crashes have left in the packs and purges in the index, and compacts sparse packs.
 pub async fn compact(store: Store, worker: Worker) {
     loop {
         let mut run = worker.begin().await;
-        let tidied = store.tidy_packs(&mut run).await;
+        let tidied = store.tidy_packs(&mut run).await.and(store.erase_purged_rows(&mut run).await);
         run.finish(&tidied);
         store.renew_reserve();
         match tidied {

@@ -238,16 +238,11 @@ async fn step(
     // data, which does no harm.
     let failures = shared.blocking(move |store| store.remove(&files)).await?;
     places::doom(&mut writing, &records).await?;
-    // Overwriting the data of a row needs as much space in the WAL, so only a purge does it.
     if has_purged_rows {
-        sqlx::query("PRAGMA secure_delete = ON").execute(&mut *writing).await?;
+        shared.note_purge(&mut writing).await?;
     }
     clear_rows(&mut writing, &ids).await?;
     shared.commit_unsynced(writing).await?;
-    if has_purged_rows {
-        let finish = sqlx::query("PRAGMA secure_delete = OFF; PRAGMA wal_checkpoint(TRUNCATE)");
-        finish.execute(&shared.database.writer).await?;
-    }
     Ok(Step::Done(Collected { removed, failures }))
 }
 

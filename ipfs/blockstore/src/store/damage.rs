@@ -110,6 +110,11 @@ impl Store {
              saved come from other peers";
             return Some(warning.to_owned());
         }
+        if self.shared.has_purged_rows.load(Ordering::Relaxed) {
+            let warning = "some bytes of purged blocks may still be in the index, where an earlier release has stored small \
+                blocks; the worker `compaction` erases them, see `ctl workers`";
+            return Some(warning.to_owned());
+        }
         let unerased = self.shared.unerased.lock();
         unerased.as_ref().map(|advice| format!("some bytes of removed blocks are still on the disk; {advice}"))
     }

@@ -18,6 +18,7 @@ mod homes;
 mod indexing;
 mod legacy;
 mod neighbours;
+mod old_rows;
 mod pins;
 mod put;
 mod read;
@@ -124,6 +125,8 @@ struct Shared {
     unerased_blocks: AtomicUsize,
     /// What must happen so that the rest of the removed blocks can be erased.
     unerased: Mutex<Option<String>>,
+    /// Whether the index may have bytes of purged blocks.
+    has_purged_rows: AtomicBool,
     cache: Cache,
     clock: RunningClock,
     merging: Merging,
@@ -263,6 +266,7 @@ impl Shared {
             untidy: Notify::new(),
             unerased_blocks: AtomicUsize::new(0),
             unerased: Mutex::default(),
+            has_purged_rows: AtomicBool::new(false),
             cache: Cache::new(&options.folder),
             options,
             database,
@@ -292,6 +296,8 @@ impl Shared {
         let mut connection = self.database.writer.acquire().await?;
         self.open_holds.load(&mut connection).await?;
         self.load_adoption(&mut connection).await?;
+        let waiting_purges = database::setting(&mut connection, old_rows::WAITING_PURGES).await?;
+        self.has_purged_rows.store(waiting_purges > 0, Ordering::Relaxed);
         let last_pack = sqlx::query_scalar(
             "SELECT max(ifnull(max(id), 0), ifnull((SELECT max(place) >> 32 FROM records), 0)) FROM packs",
         );

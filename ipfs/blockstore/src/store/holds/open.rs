@@ -165,6 +165,9 @@ impl Store {
         let work = async {
             let mut writing = self.shared.begin().await?;
             writing.release(&[open.id], why, &self.shared.clock).await?;
+            if why == Release::Purged {
+                self.shared.note_purge(&mut writing).await?;
+            }
             self.shared.commit(writing).await?;
             Ok(())
         };

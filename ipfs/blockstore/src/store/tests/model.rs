@@ -12,17 +12,36 @@ const HOLDS: usize = 2;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Put { blocks: Vec<usize>, hold: Option<usize> },
-    Hold { root: usize, hold: usize },
-    EndHold { hold: usize, is_finished: bool },
-    Pin { root: usize, is_direct: bool },
+    Put {
+        blocks: Vec<usize>,
+        hold: Option<usize>,
+    },
+    Hold {
+        root: usize,
+        hold: usize,
+    },
+    EndHold {
+        hold: usize,
+        is_finished: bool,
+    },
+    Pin {
+        root: usize,
+        is_direct: bool,
+    },
     Unpin(usize),
-    Collect { limit: u32 },
-    Damage { block: usize, is_deleted: bool },
+    Collect {
+        limit: u32,
+    },
+    Damage {
+        block: usize,
+        is_deleted: bool,
+    },
     Read(usize),
     Scrub,
     Compact,
     MakeOld(usize),
+    /// What follows a purge.
+    EraseRows,
     Crash,
 }
 
@@ -40,6 +59,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Scrub),
         1 => Just(Step::Compact),
         1 => block().prop_map(Step::MakeOld),
+        1 => Just(Step::EraseRows),
         1 => Just(Step::Crash),
     ]
 }
@@ -187,6 +207,10 @@ async fn run(mut model: Model, steps: Vec<Step>) {
                 make_old(&store, &model.blocks[block..=block]).await
             }
             Step::MakeOld(_) => {}
+            Step::EraseRows => {
+                store.shared.note_purge(&mut store.shared.database.writer.acquire().await.unwrap()).await.unwrap();
+                store.erase_purged_rows(&mut Worker::in_steps("compaction", "block").begin().await).await.unwrap();
+            }
             Step::Crash => {
                 folders.push(crash_image(&store).await);
                 store.close().await;

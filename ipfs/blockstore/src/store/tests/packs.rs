@@ -224,24 +224,39 @@ async fn a_pack_that_cannot_be_erased_is_reported_and_holds_up_no_other() {
 }
 
 #[tokio::test]
-async fn a_purge_overwrites_the_rows_of_earlier_formats() {
+async fn a_purge_leaves_no_byte_of_the_rows_of_earlier_formats() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder).await;
-    let blocks: Vec<Verified> = (0..12).map(|number| unique(number, if number < 8 { 30_000 } else { 300 })).collect();
+    let blocks: Vec<Verified> = (0..60).map(|number| unique(number, if number < 8 { 30_000 } else { 300 })).collect();
     pin_each(&store, &blocks).await;
     make_old(&store, &blocks).await;
     let (purged, kept) = each_nth(blocks[4..].to_vec(), 2);
+    // An ordinary collection has taken some of them before.
+    unpin_each(&store, &purged[..10]).await;
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 10);
     unpin_each(&store, &purged).await;
 
     store.purge(&Vec::from_iter(purged.iter().map(|block| *block.cid())), &[]).await.unwrap();
-    assert_eq!(collect(&store, Cutoff::Purged).await, purged.len());
+    assert_eq!(collect(&store, Cutoff::Purged).await, purged.len() - 10);
+    let folder = crash_image(&store).await;
+    let store = open(&folder).await;
+    assert!(store.warning().unwrap().contains("purged blocks may still be in the index"));
+    store.erase_purged_rows(&mut Worker::in_steps("compaction", "block").begin().await).await.unwrap();
 
     for name in ["store.db", "store.db-wal"] {
         let file = fs::read(folder.path().join(name)).unwrap();
         let is_in_file = |piece: &[u8]| memchr::memmem::find(&file, piece).is_some();
         assert!(!purged.iter().any(|block| block.data().chunks(100).any(is_in_file)), "{name}");
     }
-    assert_eq!(count_intact(&store, &kept).await, kept.len());
+    assert!(!purged.iter().any(|block| has_bytes(folder.path(), block)));
+    assert_eq!((count_intact(&store, &kept).await, scrub(&store).await, store.warning()), (kept.len(), 0, None));
+
+    // The next purge has nothing to do with the index.
+    unpin_each(&store, &kept).await;
+    store.purge(&[*kept[0].cid()], &[]).await.unwrap();
+    assert_eq!((collect(&store, Cutoff::Purged).await, store.warning()), (1, None));
+    let image = crash_image(&store).await;
+    assert!(open(&image).await.adoption().is_none());
 }
 
 /// Returns a closed store whose only pack has these blocks.
@@ -277,4 +292,25 @@ async fn a_second_name_of_a_pack_is_no_second_copy() {
     tidy(&store).await;
 
     assert_eq!(count_intact(&store, &blocks).await, blocks.len());
+}
+
+#[tokio::test]
+async fn the_blocks_of_concurrent_uploads_stay_together() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let holds = [store.open_hold(), store.open_hold()];
+    let blocks: Vec<Verified> = (0..20).map(|number| unique(number, 1000)).collect();
+    let mut queued = Vec::new();
+    for (block, hold) in blocks.iter().zip(holds.iter().cycle()) {
+        queued.push(store.enqueue(vec![block.clone()], Some(hold)).await.unwrap());
+    }
+    let mut places = Vec::new();
+    for (at, (block, queued)) in blocks.iter().zip(queued).enumerate() {
+        queued.on_disk().await.unwrap();
+        places.push((place_of(&store, block).await, at % 2));
+    }
+
+    places.sort();
+
+    assert_eq!(places.chunk_by(|one, other| one.1 == other.1).count(), 2);
 }
