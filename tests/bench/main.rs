@@ -108,7 +108,7 @@ struct Arguments {
     /// Draw the comparisons of the default parts, and write them to this file as SVG
     #[arg(long, value_name = "FILE")]
     chart: Option<std::path::PathBuf>,
-    /// Run these parts instead of the default ones, which are those from `uploads` to `growth`
+    /// Run these parts instead of the default ones, which are those from `hard-disk` to `growth`
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
     /// Run all parts
@@ -133,12 +133,14 @@ impl Arguments {
 /// `Spread` to `Restart` need three peers. All other parts start their own clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
+    /// Rates and seeks on a model of a hard disk; needs root
+    HardDisk,
     /// Separate small uploads, beside Kubo and Garage
     Uploads,
     /// The upload, the copy and the first read of a large file, beside Kubo
     LargeFile,
-    /// The copy of many small files, beside their upload
-    SmallCopies,
+    /// The upload, the copy and the collection of 500,000 small blocks, beside the results of `--baseline`
+    SmallBlocks,
     /// Accepted pins, beside IPFS Cluster
     Accepted,
     /// The processor time of three idle peers, beside IPFS Cluster

@@ -147,14 +147,10 @@ impl Node {
 
     /// The gateway's address, as host:port.
     pub fn gateway(&self) -> Result<String, BenchError> {
-        let url = match self {
-            Node::Embedded(cluster) => {
-                let args = Args { folder: Some(cluster.peers[0].folder.clone()), ..Args::default() };
-                File::load(&args)?.ipfs_gateway()?.ok_or("the peer has no gateway")?.url
-            }
-            Node::Kubo { repository, .. } => std::fs::read_to_string(repository.join("gateway"))?,
-        };
-        Ok(url.trim().trim_start_matches("http://").trim_end_matches('/').to_owned())
+        match self {
+            Node::Embedded(cluster) => gateway_of(cluster),
+            Node::Kubo { repository, .. } => Ok(authority(&std::fs::read_to_string(repository.join("gateway"))?)),
+        }
     }
 
     /// The address of Kubo's API, or of the IPFS proxy of the first peer, as host:port.
@@ -203,6 +199,16 @@ impl Node {
             Node::Kubo { daemon, .. } => daemon.stop().await,
         }
     }
+}
+
+/// The address of the IPFS gateway of the first peer, as host:port.
+pub fn gateway_of(cluster: &Cluster) -> Result<String, BenchError> {
+    let args = Args { folder: Some(cluster.peers[0].folder.clone()), ..Args::default() };
+    Ok(authority(&File::load(&args)?.ipfs_gateway()?.ok_or("the peer has no gateway")?.url))
+}
+
+fn authority(url: &str) -> String {
+    url.trim().trim_start_matches("http://").trim_end_matches('/').to_owned()
 }
 
 pub fn cpu_time_of(pids: &[u32]) -> Duration {

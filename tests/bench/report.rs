@@ -39,6 +39,10 @@ impl Report {
         self.figures.get(name).copied()
     }
 
+    pub fn baseline(&self, name: &str) -> Option<f64> {
+        self.baseline.get(name).copied()
+    }
+
     fn ratio(&self, name: &str, others: &Figures) -> Option<f64> {
         let other = others.get(name).filter(|other| **other > 0.0)?;
         Some(self.get(name)? / other)

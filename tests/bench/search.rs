@@ -10,6 +10,7 @@ use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::api::SearchRequest;
 use pinfold_proto::types::KeyValue;
+use pinfold_test_http::Request;
 use serde_json::json;
 
 use crate::clusters::{pins_client, start_with};
@@ -21,6 +22,7 @@ use crate::{Arguments, index_cost, pages, tenant};
 /// Maximum time to build the index.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// Number of measurements of each search.
 const ROUNDS: usize = 21;
 /// 2026-01-01T00:00:00Z as Unix time. The first imported pin was changed at this time.
@@ -33,6 +35,7 @@ pub async fn run(report: &mut Report, items: u64, arguments: &Arguments) -> Resu
     let settings: Overrides = vec![("backup.interval", json!("0s"))];
     let alone = start_with(folder.path().to_owned(), 1, settings.clone()).await?;
     alone.stop().await;
+    println!("  importing the pins");
     let file = folder.path().join("pinset.jsonl");
     write_export(&file, items)?;
     import(&alone.peers[0].folder, &file).await?;
@@ -121,20 +124,30 @@ pub async fn wait_for_index(api: &str) -> Result<(), BenchError> {
     let started = Instant::now();
     let mut client = pins_client(api)?;
     let waiting = TrackerStatus::PinQueued.bit() | TrackerStatus::Pinning.bit();
+    let mut reported = Instant::now();
     loop {
         let request = SearchRequest { statuses: waiting, limit: 1, ..SearchRequest::default() };
-        if let Ok(reply) = client.search(request).await.map(tonic::Response::into_inner)
-            && !reply.stale
-            && reply.pins.is_empty()
-            && reply.next.is_empty()
-        {
-            return Ok(());
+        let state = match client.search(request).await.map(tonic::Response::into_inner) {
+            Ok(reply) if !reply.stale && reply.pins.is_empty() && reply.next.is_empty() => return Ok(()),
+            Ok(_) => "the search index follows the remaining pins".to_owned(),
+            Err(status) => status.message().to_owned(),
+        };
+        if reported.elapsed() >= PROGRESS_INTERVAL {
+            reported = Instant::now();
+            let queued = count_queued(api).await.unwrap_or_else(|| "?".to_owned());
+            println!("  after {} s: {queued} pins are queued; {state}", started.elapsed().as_secs());
         }
         if started.elapsed() > TIMEOUT {
             return Err("the index was not complete in time".into());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+async fn count_queued(api: &str) -> Option<String> {
+    let reply = Request::line("GET /monitor/metrics/pinqueue").send(api).await.ok()?;
+    let metrics: serde_json::Value = serde_json::from_str(&reply.text()).ok()?;
+    Some(metrics[0]["value"].as_str()?.to_owned())
 }
 
 /// Writes an export in the format that `state export` of IPFS Cluster uses.

@@ -1,7 +1,9 @@
 //! The default parts: what a user of Kubo, Garage or IPFS Cluster would compare. Both sides of each row run in turns.
 
+mod disk_model;
 mod garage;
 mod growth;
+mod hard_disk;
 mod ipfs_cluster;
 mod pins;
 mod process;
@@ -20,8 +22,8 @@ use crate::report::Report;
 use crate::rest::BenchError;
 use crate::{Arguments, Part};
 
-pub const PARTS: [Part; 6] =
-    [Part::Uploads, Part::LargeFile, Part::SmallCopies, Part::Accepted, Part::Idle, Part::Growth];
+pub const PARTS: [Part; 7] =
+    [Part::HardDisk, Part::Uploads, Part::LargeFile, Part::SmallBlocks, Part::Accepted, Part::Idle, Part::Growth];
 /// Each figure is the median of this many rounds.
 const ROUNDS: usize = 3;
 
@@ -31,9 +33,10 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
         let folder = tempfile::Builder::new().prefix("pinfold-bench-").tempdir()?;
         let folder = folder.path();
         match part {
+            Part::HardDisk => hard_disk::run(&mut table, folder).await?,
             Part::Uploads => uploads::run(&mut table, folder, arguments.seconds).await?,
             Part::LargeFile => transfers::large_file(&mut table, folder, arguments.add_kubo_mib).await?,
-            Part::SmallCopies => transfers::small_files(&mut table, folder, arguments.files).await?,
+            Part::SmallBlocks => transfers::small_blocks(&mut table).await?,
             Part::Accepted => pins::accepted(&mut table, folder, arguments.seconds).await?,
             Part::Idle => pins::idle(&mut table, folder).await?,
             _ => growth::run(&mut table, folder).await?,

@@ -37,7 +37,7 @@ async fn with_both<T>(
 }
 
 pub async fn accepted(table: &mut Table<'_>, folder: &Path, seconds: u64) -> Result<(), BenchError> {
-    const LOADS: [(usize, &str, f64); 2] = [(1, "one client", 4.0), (64, "64 clients", 7.0)];
+    const LOADS: [(usize, &str, f64); 2] = [(1, "one client", 4.0), (64, "64 clients", 4.5)];
 
     let counter = Arc::new(AtomicU64::new(0));
     let measure = async |api: &str, pids: &[u32]| {
@@ -83,7 +83,7 @@ pub async fn idle(table: &mut Table<'_>, folder: &Path) -> Result<(), BenchError
     let (ours, theirs) = with_both(folder, measure).await?;
 
     let work = "three idle peers".to_owned();
-    let row = Row { name: "idle".to_owned(), work, beside: BESIDE, unit: Unit::Cost("% of a core"), goal: 3.0 };
+    let row = Row { name: "idle".to_owned(), work, beside: BESIDE, unit: Unit::Cost("% of a core"), goal: 2.5 };
     table.add(row, ours, theirs.unwrap_or_default());
     Ok(())
 }

@@ -42,7 +42,7 @@ impl Measured {
 }
 
 pub struct Table<'a> {
-    report: &'a mut Report,
+    pub report: &'a mut Report,
     rows: Vec<Measured>,
 }
 
@@ -63,7 +63,7 @@ impl Table<'_> {
             Some(ratio) => {
                 self.report.goal(&format!("at least {goal} x {beside}"), ratio >= *goal, &format!("{ratio:.2} x"))
             }
-            None => println!("  not compared, because {beside} is not on the PATH"),
+            None => println!("  not compared, because {beside} is missing"),
         }
         self.rows.push(measured);
     }

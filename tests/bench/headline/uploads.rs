@@ -69,10 +69,10 @@ pub async fn run(table: &mut Table<'_>, folder: &Path, seconds: u64) -> Result<(
 
     let ours = Node::embedded(folder.join("one"), 1).await?;
     let kubo = Node::kubo_with_syncs(folder).await?;
-    for kib in [4, 200] {
+    for (kib, goal) in [(4, 1.1), (200, 1.0)] {
         let (own, other) =
             compare(&System::of(&ours)?, kubo.as_ref().map(System::of).transpose()?, kib, 1, time).await?;
-        table.add(row(kib, 1, "one client, one peer", "Kubo", 1.0), own, other);
+        table.add(row(kib, 1, "one client, one peer", "Kubo", goal), own, other);
     }
     for node in kubo.into_iter().chain([ours]) {
         node.stop().await;
