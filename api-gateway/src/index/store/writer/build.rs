@@ -10,8 +10,10 @@
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::pace::Pace;
 use pinfold_common::program::workers::{Run, Worker};
+use pinfold_proto::types::PinInfo;
 use tokio::time::timeout;
 
 use super::lists::{Entry, Lists};
@@ -56,7 +58,7 @@ impl Writer {
         let mut patience = Patience::default();
         let mut backlog = Backlog::default();
         let mut group = Vec::with_capacity(MAX_UPDATES);
-        while !patience.is_over(self.time_to_wait(lists.received(), &backlog), Instant::now()) {
+        while !patience.is_over(self.time_to_wait(lists.received(), &mut backlog), Instant::now()) {
             pace.wait().await;
             // Ignore a timeout: the group is then empty.
             let _ = timeout(POLL_INTERVAL, self.requests.recv_many(&mut group, MAX_UPDATES)).await;
@@ -74,6 +76,7 @@ impl Writer {
             let mut callers = Vec::with_capacity(group.len());
             for Request { update, done } in group.drain(..) {
                 record_position(&update, &mut positions, &mut left);
+                count_queued(&update, &mut backlog);
                 lists.add(update).await?;
                 callers.push(done);
             }
@@ -87,13 +90,13 @@ impl Writer {
         Ok(lists)
     }
 
-    fn time_to_wait(&self, pins: u64, backlog: &Backlog) -> Option<Duration> {
+    fn time_to_wait(&self, pins: u64, backlog: &mut Backlog) -> Option<Duration> {
         let progress = *self.shared.progress.borrow();
         let members = self.members();
         let contacts = self.shared.contacts.lock();
         let mut peers: Vec<Option<Contact>> = members.iter().map(|peer| contacts.get(peer).copied()).collect();
         // A backlog counts like one more peer whose list is incomplete.
-        if backlog.exists(members.len()) {
+        if backlog.exists(members.len(), Instant::now()) {
             peers.push(Some(Contact::Incomplete));
         }
         time_to_wait(pins, progress, peers.into_iter())
@@ -132,5 +135,26 @@ impl Writer {
         self.execute("BEGIN IMMEDIATE").await?;
         self.write_rows(rows).await?;
         self.execute("COMMIT").await
+    }
+}
+
+fn count_queued(update: &Update, backlog: &mut Backlog) {
+    let count = |infos: &[PinInfo], statuses: &[TrackerStatus]| {
+        infos.iter().filter(|info| statuses.contains(&TrackerStatus::from_proto(info.status))).count()
+    };
+    let queued = &[TrackerStatus::PinQueued];
+    match update {
+        Update::AllStatuses { peer, infos, range, .. } => {
+            if range.after.is_empty() {
+                backlog.forget_queue(peer);
+            }
+            backlog.change_queue(peer, count(infos, queued), 0);
+        }
+        Update::Statuses { peer, infos, .. } => {
+            let finished = count(infos, &[TrackerStatus::Pinned, TrackerStatus::PinError]);
+            backlog.change_queue(peer, count(infos, queued), finished);
+        }
+        Update::PeerLeft { peer } => backlog.forget_queue(peer),
+        Update::Pinset { .. } | Update::WholePinset { .. } | Update::Damaged(_) => {}
     }
 }

@@ -2,7 +2,10 @@
 //!
 //! Data that is missing when the index is written can be added later, but this takes much longer.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
+
+use pinfold_proto::ids::PeerBytes;
 
 use crate::index::store::{Contact, FEW_PINS, Progress};
 
@@ -47,6 +50,10 @@ pub struct Backlog {
     window_began: Option<Instant>,
     current: Window,
     previous: Window,
+    /// About how many pins each peer has still to pin.
+    queued: HashMap<PeerBytes, usize>,
+    /// When the peers last worked quickly.
+    busy_at: Option<Instant>,
 }
 
 /// What has arrived during one [`WINDOW`].
@@ -68,10 +75,26 @@ impl Backlog {
         self.current.changes += changes;
     }
 
-    /// Statuses that users cause do not count, because they may never end.
-    pub fn exists(&self, peers: usize) -> bool {
+    /// A peer has begun to send all its statuses again.
+    pub fn forget_queue(&mut self, peer: &PeerBytes) {
+        self.queued.remove(peer);
+    }
+
+    pub fn change_queue(&mut self, peer: &PeerBytes, added: usize, finished: usize) {
+        let queued = self.queued.entry(peer.clone()).or_default();
+        *queued = (*queued + added).saturating_sub(finished);
+    }
+
+    /// Statuses that users cause do not count, because they may never end. An overloaded peer may pause, so a backlog
+    /// outlasts a pause while many pins are queued.
+    pub fn exists(&mut self, peers: usize, now: Instant) -> bool {
         let is_busy = |window: &Window| window.statuses >= MANY_STATUSES + window.changes * peers * STATUSES_PER_CHANGE;
-        is_busy(&self.current) || is_busy(&self.previous)
+        if is_busy(&self.current) || is_busy(&self.previous) {
+            self.busy_at = Some(now);
+            return true;
+        }
+        let has_queue = self.queued.values().sum::<usize>() >= MANY_STATUSES;
+        has_queue && self.busy_at.is_some_and(|busy_at| now - busy_at < MAX_SILENCE)
     }
 }
 
@@ -148,11 +171,30 @@ mod tests {
         let (start, mut backlog) = (Instant::now(), Backlog::default());
         let mut after = |window: u32, statuses, changes| {
             backlog.record(statuses, changes, start + WINDOW * window);
-            backlog.exists(3)
+            backlog.exists(3, start + WINDOW * window)
         };
         assert!(after(0, 30_000, 10));
         assert!(after(1, 0, 0), "the window has just begun");
         assert!(!after(2, 100, 0));
         assert!(!after(3, 30_000, 5_000));
+    }
+
+    #[test]
+    fn a_backlog_outlasts_a_pause_only_while_many_pins_are_queued() {
+        let (start, peer) = (Instant::now(), PeerBytes::from(vec![1]));
+        let exists_after = |seconds: u64, finished: usize| {
+            let mut backlog = Backlog::default();
+            backlog.change_queue(&peer, 100_000, finished);
+            let mut exists = false;
+            for second in 0..=seconds {
+                let now = start + Duration::from_secs(second);
+                backlog.record(if second == 0 { 100_000 } else { 0 }, 0, now);
+                exists = backlog.exists(1, now);
+            }
+            exists
+        };
+        assert!(exists_after(20, 30_000));
+        assert!(!exists_after(20, 99_900));
+        assert!(!exists_after(80, 30_000), "the pins may wait for content for ever");
     }
 }
