@@ -155,6 +155,9 @@ impl Holds {
 
     /// Records that the pinset has all pins that an upload gets, from this log index on.
     pub async fn set_pinned(&self, id: u64, index: u64) -> Result<()> {
+        if let Some(node) = self.table.embedded() {
+            return Ok(node.store().set_pinned(id, index).await?);
+        }
         let waiting = self.table.get(&[id]).await?.into_iter().filter(|hold| hold.stage == Stage::Waiting);
         self.table.update(waiting.map(|hold| Hold { stage: Stage::Pinned, number: index, ..hold }).collect()).await
     }

@@ -39,7 +39,11 @@ impl Key {
 
     /// The short key and the key, in hexadecimal.
     pub(crate) fn for_lookup(&self) -> String {
-        hex::encode([&self.short()[..], &self.0].concat())
+        let mut text = vec![0; 2 * (SHORT_BYTES + self.0.len())];
+        let (short, key) = text.split_at_mut(2 * SHORT_BYTES);
+        // The lengths are right. This is several times as fast as `hex::encode`.
+        let _ = hex::encode_to_slice(self.short(), short).and(hex::encode_to_slice(&self.0, key));
+        String::from_utf8(text).unwrap_or_default()
     }
 
     /// It depends on the key, so that the data and the checksum of another block do not match.

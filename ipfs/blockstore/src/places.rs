@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use sqlx::SqliteConnection;
 
-use crate::graph::{for_list, list, to_json};
+use crate::graph::{for_list, from_json, list, to_json};
 use crate::packs::{PAGE_BYTES, Packs, Place, page_down, page_up};
 
 /// The numbers are stored, and the SQL statements contain them. There are two more: 0 for a pack that may have records
@@ -104,8 +104,10 @@ pub struct Doomed {
 
 /// Returns the first of the doomed ranges that follow the place with the number `after`.
 pub async fn doomed_after(connection: &mut SqliteConnection, after: i64) -> sqlx::Result<Option<Doomed>> {
-    let query = sqlx::query_as("SELECT place, length, 0 FROM doomed WHERE place > ? ORDER BY place LIMIT 4096");
-    let rows: Vec<Record> = query.bind(after).fetch_all(connection).await?.into_iter().map(Record::of).collect();
+    let query = "SELECT json_group_array(json_array(place, length + 0, 0) ORDER BY place)
+        FROM (SELECT * FROM doomed WHERE place > ? ORDER BY place LIMIT 16384)";
+    let rows: String = sqlx::query_scalar(query).bind(after).fetch_one(connection).await?;
+    let rows: Vec<Record> = from_json::<Vec<_>>(&rows)?.into_iter().map(Record::of).collect();
     let Some(pack) = rows.first().map(|first| first.place.pack) else { return Ok(None) };
     let rows: Vec<&Record> = rows.iter().take_while(|row| row.place.pack == pack).collect();
     let last = rows.iter().map(|row| row.place.number()).fold(after + 1, i64::max);

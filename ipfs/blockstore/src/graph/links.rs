@@ -3,7 +3,8 @@
 use std::collections::{BTreeSet, HashSet};
 
 use super::rows::{BlockRow, Parsed};
-use super::{NODES_PER_BLOCK, Node, PURGED_AT, Release, Writing, from_json, list, to_json};
+use super::{NODES_PER_BLOCK, Node, PURGED_AT, Release, Writing, for_list, from_json, list, to_json};
+use crate::database::contradiction;
 use crate::running_clock::RunningClock;
 
 /// The IDs of a parent and its child. The parent is a node, or the negated ID of a pin or a hold.
@@ -12,12 +13,15 @@ pub type Link = (i64, i64);
 /// Maximum number of links that one query returns. The SQL statements contain it as a literal.
 pub(super) const LINKS_AT_ONCE: usize = 4096;
 
-/// The positions of those links of a list that exist.
-macro_rules! existing {
-    () => {
-        "SELECT json_group_array(key) FROM jsonb_each(?) j
-            WHERE EXISTS (SELECT 1 FROM links WHERE parent = j.value ->> 0 AND child = j.value ->> 1);"
-    };
+pub(super) const INSERT_LINKS: &str = "INSERT OR IGNORE INTO links SELECT value ->> 0, value ->> 1 FROM jsonb_each(?);";
+
+/// The links that have been added since the last flush. A new node has no others, so its links need no query.
+#[derive(Default)]
+pub(super) struct AddedLinks {
+    to_children: BTreeSet<Link>,
+    /// The child first. Without pins and holds.
+    to_parents: BTreeSet<Link>,
+    pub unwritten: Vec<Link>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,9 +38,15 @@ impl Writing {
         let may_have_links =
             |id: &&i64| direction == Direction::ToParents || **id < 0 || Parsed::at_first(**id) == Parsed::Unknown;
         let nodes: Vec<i64> = nodes.iter().filter(may_have_links).copied().collect();
-        if nodes.is_empty() {
-            return Ok(Vec::new());
+        if nodes.iter().all(|id| self.is_new(*id)) {
+            let added = match direction {
+                Direction::ToChildren => &self.added.to_children,
+                Direction::ToParents => &self.added.to_parents,
+            };
+            let links = nodes.iter().flat_map(|id| added.range((*id, after + 1)..=(*id, i64::MAX)));
+            return Ok(links.take(LINKS_AT_ONCE).copied().collect());
         }
+        self.write_links().await?;
         let query = match direction {
             Direction::ToChildren => {
                 "SELECT json_group_array(json_array(node, child + 0)) FROM (SELECT j.value AS node, child
@@ -58,40 +68,61 @@ impl Writing {
         Ok(children)
     }
 
-    async fn add_links(&mut self, links: BTreeSet<Link>) -> sqlx::Result<()> {
-        let insert =
-            concat!(existing!(), "INSERT OR IGNORE INTO links SELECT value ->> 0, value ->> 1 FROM jsonb_each(?)");
-        let existing = self.change_links(insert, &links).await?;
-        for (_, link) in links.into_iter().enumerate().filter(|(position, _)| !existing.contains(position)) {
-            self.count_link(link, 1);
+    /// Both ends must have been read.
+    async fn add_links(&mut self, mut links: BTreeSet<Link>) -> sqlx::Result<()> {
+        links.retain(|link| !self.added.to_children.contains(link));
+        let may_exist = |(parent, child): &Link| !self.is_new(*parent) && !self.is_new(*child);
+        for link in self.existing(links.iter().copied().filter(may_exist).collect()).await? {
+            links.remove(&link);
+        }
+        for (parent, child) in links {
+            self.added.to_children.insert((parent, child));
+            if parent > 0 {
+                self.added.to_parents.insert((child, parent));
+            }
+            self.added.unwritten.push((parent, child));
+            self.count_link((parent, child), 1);
         }
         Ok(())
     }
 
-    async fn remove_links(&mut self, links: BTreeSet<Link>) -> sqlx::Result<()> {
-        let delete = concat!(
-            existing!(),
-            "DELETE FROM links WHERE (parent, child) IN (SELECT value ->> 0, value ->> 1 FROM jsonb_each(?))"
-        );
-        let existing = self.change_links(delete, &links).await?;
-        for (_, link) in links.into_iter().enumerate().filter(|(position, _)| existing.contains(position)) {
-            self.count_link(link, -1);
+    pub(super) async fn write_links(&mut self) -> sqlx::Result<()> {
+        let links = std::mem::take(&mut self.added.unwritten);
+        if !links.is_empty() {
+            for_list(self, INSERT_LINKS, &to_json(&links)).await?;
         }
         Ok(())
     }
 
-    /// Reads both ends of the links, and returns the positions of those that existed before the statement.
-    async fn change_links(&mut self, statement: &'static str, links: &BTreeSet<Link>) -> sqlx::Result<HashSet<usize>> {
+    /// Returns those of the links that the database has.
+    async fn existing(&mut self, links: Vec<Link>) -> sqlx::Result<Vec<Link>> {
         if links.is_empty() {
-            return Ok(HashSet::new());
+            return Ok(links);
+        }
+        let query = "SELECT json_group_array(json_array(l.parent, child)) FROM jsonb_each(?) j
+            CROSS JOIN links l ON l.parent = j.value ->> 0 AND child = j.value ->> 1";
+        let existing: String = sqlx::query_scalar(query).bind(to_json(&links)).fetch_one(&mut **self).await?;
+        from_json(&existing)
+    }
+
+    /// The links must exist.
+    async fn remove_links(&mut self, links: &[Link]) -> sqlx::Result<()> {
+        if links.is_empty() {
+            return Ok(());
         }
         let ends = links.iter().flat_map(|(parent, child)| [*parent, *child]).filter(|id| *id > 0);
         self.load(Vec::from_iter(ends.map(|id| id / NODES_PER_BLOCK))).await?;
-        let links = to_json(links);
-        // All statements must run, so this does not stop at the first row.
-        let existing: Vec<String> =
-            sqlx::query_scalar(statement).bind(&links).bind(&links).fetch_all(&mut **self).await?;
-        from_json(&existing.concat())
+        self.write_links().await?;
+        let delete = "DELETE FROM links WHERE (parent, child) IN (SELECT value ->> 0, value ->> 1 FROM jsonb_each(?))";
+        if for_list(self, delete, &to_json(&links)).await? != links.len() as u64 {
+            return Err(contradiction("a link can be listed, but not found"));
+        }
+        for &(parent, child) in links {
+            self.added.to_children.remove(&(parent, child));
+            self.added.to_parents.remove(&(child, parent));
+            self.count_link((parent, child), -1);
+        }
+        Ok(())
     }
 
     fn count_link(&mut self, (parent, child): Link, difference: i64) {
@@ -108,7 +139,7 @@ impl Writing {
     async fn unlink(&mut self, parents: &[i64], mark: impl Fn(&mut BlockRow, i64)) -> sqlx::Result<()> {
         loop {
             let links = self.follow(parents, Direction::ToChildren, 0).await?;
-            self.remove_links(links.iter().copied().collect()).await?;
+            self.remove_links(&links).await?;
             for (_, child) in &links {
                 let refs = self.node(*child).map_or(0, |child| child.refs);
                 self.change_block(child / NODES_PER_BLOCK, |block| mark(block, refs));
@@ -174,7 +205,9 @@ impl Writing {
             }
         }
         self.add_links(tops.into_iter().map(|id| (-hold, id)).collect()).await?;
-        self.remove_links(below.iter().filter(|id| !self.is_new(**id)).map(|id| (-hold, *id)).collect()).await
+        let covered =
+            self.existing(below.iter().filter(|id| !self.is_new(**id)).map(|id| (-hold, *id)).collect()).await?;
+        self.remove_links(&covered).await
     }
 
     /// Marks the blocks with these IDs as absent, and removes their links.

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::{Deref, DerefMut, RangeInclusive};
 
-use sqlx::{Sqlite, SqliteConnection, Transaction};
+use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, Transaction};
 
+use super::links::{AddedLinks, INSERT_LINKS};
 use super::rows::{BlockRow, Change, NodeRow, Parsed, State, Totals};
 use super::{NODES_PER_BLOCK, Node, from_json, list, to_json};
 use crate::database::contradiction;
@@ -32,31 +33,31 @@ macro_rules! rows_of {
 /// The position in the list, the checksum, and the columns of a block and of one of its nodes.
 type Found = (usize, String, [Option<i64>; 9], [Option<i64>; 8]);
 
-macro_rules! summary {
-    () => {
-        "SELECT blocks, bytes, file_bytes, garbage_bytes, damaged,
-            EXISTS (SELECT 1 FROM nodes INDEXED BY to_acquire WHERE refs > 0 AND NOT needed),
-            EXISTS (SELECT 1 FROM nodes INDEXED BY to_release WHERE refs = 0 AND needed),
-            EXISTS (SELECT 1 FROM nodes INDEXED BY to_judge WHERE whole != (state = 2 AND lacks = 0)) FROM totals"
-    };
-}
-
-const WRITE: &str = concat!(
-    "INSERT INTO blocks (id, size, small, place, damaged, checked_at, holds, released_at, removed, checksum, short_key, hash)
-        SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3, value ->> 4, value ->> 5, value ->> 6, value ->> 7,
-            value ->> 8, unhex(value ->> 9), unhex(substr(value ->> 10, 1, 12)), unhex(substr(value ->> 10, 13))
-        FROM jsonb_each(?);
-    INSERT OR IGNORE INTO short_keys SELECT 0, short_key, id FROM blocks WHERE id >= ?;
-    UPDATE blocks SET size = j.value ->> 1, small = j.value ->> 2, place = j.value ->> 3, damaged = j.value ->> 4,
-            checked_at = j.value ->> 5, holds = j.value ->> 6, released_at = j.value ->> 7, removed = j.value ->> 8,
-            checksum = unhex(j.value ->> 9)
-        FROM jsonb_each(?) j WHERE blocks.id = j.value ->> 0;
-    INSERT OR REPLACE INTO nodes SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3, value ->> 4, value ->> 5,
-        value ->> 6, value ->> 7 FROM jsonb_each(?);
-    UPDATE totals SET blocks = blocks + ?, bytes = bytes + ?, file_bytes = file_bytes + ?,
-        garbage_bytes = garbage_bytes + ?, damaged = damaged + ?;",
-    summary!()
-);
+// The statements of a flush. Each takes a list, except where it says otherwise.
+const INSERT_BLOCKS: &str = "INSERT INTO blocks
+        (id, size, small, place, damaged, checked_at, holds, released_at, removed, checksum, short_key, hash)
+    SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3, value ->> 4, value ->> 5, value ->> 6, value ->> 7,
+        value ->> 8, unhex(value ->> 9), unhex(substr(value ->> 10, 1, 12)), unhex(substr(value ->> 10, 13))
+    FROM jsonb_each(?);";
+/// Takes the first new ID.
+const INSERT_KEYS: &str =
+    "INSERT OR IGNORE INTO short_keys SELECT 0, short_key, id FROM blocks WHERE id >= CAST(? AS INTEGER);";
+const UPDATE_BLOCKS: &str = "UPDATE blocks SET size = j.value ->> 1, small = j.value ->> 2, place = j.value ->> 3,
+        damaged = j.value ->> 4, checked_at = j.value ->> 5, holds = j.value ->> 6, released_at = j.value ->> 7,
+        removed = j.value ->> 8, checksum = unhex(j.value ->> 9)
+    FROM jsonb_each(?) j WHERE blocks.id = j.value ->> 0;";
+const WRITE_NODES: &str = "INSERT OR REPLACE INTO nodes SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3,
+    value ->> 4, value ->> 5, value ->> 6, value ->> 7 FROM jsonb_each(?);";
+/// Takes the differences.
+const UPDATE_TOTALS: &str =
+    "WITH d (list) AS (SELECT ?) UPDATE totals SET (blocks, bytes, file_bytes, garbage_bytes, damaged)
+    = (SELECT blocks + (list ->> 0), bytes + (list ->> 1), file_bytes + (list ->> 2), garbage_bytes + (list ->> 3),
+        damaged + (list ->> 4) FROM d);";
+/// Takes nothing.
+const SUMMARY: &str = "SELECT blocks, bytes, file_bytes, garbage_bytes, damaged,
+    EXISTS (SELECT 1 FROM nodes INDEXED BY to_acquire WHERE refs > 0 AND NOT needed),
+    EXISTS (SELECT 1 FROM nodes INDEXED BY to_release WHERE refs = 0 AND needed),
+    EXISTS (SELECT 1 FROM nodes INDEXED BY to_judge WHERE whole != (state = 2 AND lacks = 0)) FROM totals";
 
 const DELETE: &str = "DELETE FROM short_keys WHERE (merged, short_key, block) IN (SELECT m.column1, b.short_key, b.id
         FROM json_each(?) j CROSS JOIN blocks b ON b.id = j.value CROSS JOIN (VALUES (0), (1)) m);
@@ -99,11 +100,12 @@ struct Cache {
     due: [BTreeSet<i64>; 3],
 }
 
-/// Statements that run on its connection see the changes of blocks and nodes only after a [`flush`](Writing::flush), and
+/// Statements that run on its connection see the changes of blocks, nodes and links only after a [`flush`](Writing::flush), and
 /// must not change those columns themselves.
 pub struct Writing {
     transaction: Transaction<'static, Sqlite>,
     cache: Cache,
+    pub(super) added: AddedLinks,
 }
 
 impl Deref for Writing {
@@ -127,7 +129,7 @@ pub(super) fn nodes_of(block: i64) -> RangeInclusive<i64> {
 
 impl Writing {
     pub fn new(transaction: Transaction<'static, Sqlite>) -> Writing {
-        Writing { transaction, cache: Cache::default() }
+        Writing { transaction, cache: Cache::default(), added: AddedLinks::default() }
     }
 
     /// This does not sync. Changes of blocks and nodes must have been flushed.
@@ -211,6 +213,10 @@ impl Writing {
         self.cache.nodes.get(&id).map(|node| node.now)
     }
 
+    pub fn is_whole_and_needed(&self, node: i64) -> bool {
+        self.node(node).is_some_and(|node| node.is_whole && node.is_needed && !node.is_due(Change::Judge))
+    }
+
     /// Whether the database has no row for this node yet.
     pub(super) fn is_new(&self, node: i64) -> bool {
         self.cache.nodes.get(&node).is_some_and(|node| node.saved.is_none())
@@ -275,6 +281,7 @@ impl Writing {
         let mut differences = [0; 5];
         self.delete_unused(&mut differences).await?;
         let Cache { blocks, nodes, new_keys, .. } = std::mem::take(&mut self.cache);
+        let unwritten_links = std::mem::take(&mut self.added).unwritten;
 
         let mut inserted = Vec::new();
         let mut updated = Vec::new();
@@ -292,14 +299,25 @@ impl Writing {
             changed_nodes.push((id, state as u8, parsed as u8, refs, is_needed, lacks, is_whole, lease));
         }
 
-        let query = if inserted.is_empty() && updated.is_empty() && changed_nodes.is_empty() && differences == [0; 5] {
-            sqlx::query_as(summary!())
-        } else {
-            let first_new = inserted.first().map(|row| row.0);
-            let query = sqlx::query_as(WRITE).bind(to_json(&inserted)).bind(first_new);
-            let query = query.bind(to_json(&updated)).bind(to_json(&changed_nodes));
-            differences.into_iter().fold(query, |query, difference| query.bind(difference))
-        };
+        let mut statements = Vec::new();
+        if let Some((first_id, ..)) = inserted.first() {
+            statements.extend([(INSERT_BLOCKS, to_json(&inserted)), (INSERT_KEYS, first_id.to_string())]);
+        }
+        if !updated.is_empty() {
+            statements.push((UPDATE_BLOCKS, to_json(&updated)));
+        }
+        if !changed_nodes.is_empty() {
+            statements.push((WRITE_NODES, to_json(&changed_nodes)));
+        }
+        if !unwritten_links.is_empty() {
+            statements.push((INSERT_LINKS, to_json(&unwritten_links)));
+        }
+        if differences != [0; 5] {
+            statements.push((UPDATE_TOTALS, to_json(&differences)));
+        }
+        let (texts, lists): (String, Vec<String>) = statements.into_iter().unzip();
+        let query =
+            lists.into_iter().fold(sqlx::query_as(AssertSqlSafe(texts + SUMMARY)), |query, list| query.bind(list));
         let (blocks, bytes, file_bytes, garbage_bytes, damaged, acquire, release, judge) =
             query.fetch_one(&mut **self).await?;
         let totals = Totals { blocks, bytes, file_bytes, garbage_bytes, damaged };
@@ -313,6 +331,7 @@ impl Writing {
         if empty.is_empty() {
             return Ok(());
         }
+        self.write_links().await?;
         let query = "SELECT json_group_array(value) FROM json_each(?)
             WHERE NOT EXISTS (SELECT 1 FROM links WHERE child BETWEEN value * 8 AND value * 8 + 7)";
         let unused: String = sqlx::query_scalar(query).bind(list(&empty)).fetch_one(&mut **self).await?;

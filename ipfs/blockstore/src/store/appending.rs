@@ -60,15 +60,16 @@ impl Placing<'_> {
         }
         let lengths: Vec<u64> =
             records.iter().map(|record| header_bytes(&record.key) + record.data.len() as u64).collect();
-        let open = self.open.take();
-        let choose = move |shared: &Shared| match open {
-            Some(pack) if pack.takes_more() => Ok(pack),
+        let pack = match self.open.take() {
+            Some(pack) if pack.takes_more() => pack,
             full => {
-                shared.finish_pack(full);
-                shared.packs.create()
+                let replace = move |shared: &Shared| {
+                    shared.finish_pack(full);
+                    shared.packs.create()
+                };
+                shared.in_thread(replace).await?
             }
         };
-        let pack = shared.in_thread(choose).await?;
         if let Place { pack, offset: 0 } = pack.end() {
             // After a crash, this tells the pack from one that somebody has copied into the folder. The sync also
             // limits what a start has to replay to one pack.

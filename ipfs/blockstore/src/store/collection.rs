@@ -9,7 +9,7 @@ use sqlx::SqliteConnection;
 
 use super::{Shared, Store, consistency, to_the_end};
 use crate::database::{contradiction, set, setting};
-use crate::graph::{Node, PURGED_AT, RESCUED_AT, Writing, for_list, list};
+use crate::graph::{Node, PURGED_AT, RESCUED_AT, Writing, for_list, from_json, list};
 use crate::key::Key;
 use crate::packs::Place;
 use crate::{Result, StoreError, places};
@@ -182,7 +182,7 @@ async fn step(
     limit: u32,
     max_bytes: u64,
 ) -> sqlx::Result<Step> {
-    type Columns = (i64, i64, Vec<u8>, u64, Option<i64>, bool, bool);
+    type Columns = (i64, i64, String, u64, Option<i64>, u8, u8);
 
     let _placing = shared.placing().await;
     let mut writing = shared.begin().await?;
@@ -200,13 +200,17 @@ async fn step(
     }
 
     // SQLite has no checksums, so the counts alone must not decide.
-    let garbage = garbage!(
-        "id, hash, size, place, small IS NOT NULL, EXISTS (SELECT 1 FROM links LEFT JOIN nodes p ON p.id = parent
-            WHERE child BETWEEN b.id * 8 AND b.id * 8 + 7 AND (parent < 0 OR p.needed))"
+    let garbage = concat!(
+        "SELECT json_group_array(json_array(released_at + 0, id, hex(hash), size + 0, place + 0, is_row, is_linked)) FROM (",
+        garbage!(
+            "id, hash, size, place, small IS NOT NULL AS is_row, EXISTS (SELECT 1 FROM links LEFT JOIN nodes p ON p.id = parent
+                WHERE child BETWEEN b.id * 8 AND b.id * 8 + 7 AND (parent < 0 OR p.needed)) AS is_linked"
+        ),
+        ")"
     );
     let has_expired = shared.have_rescued_expired(&mut writing, rescued).await?;
-    let query = sqlx::query_as(garbage).bind(cutoff.time(shared.clock.time())).bind(has_expired).bind(limit);
-    let rows: Vec<Columns> = query.fetch_all(&mut *writing).await?;
+    let query = sqlx::query_scalar(garbage).bind(cutoff.time(shared.clock.time())).bind(has_expired).bind(limit);
+    let rows: String = query.fetch_one(&mut *writing).await?;
 
     let mut ids = Vec::new();
     let mut removed = Vec::new();
@@ -214,11 +218,12 @@ async fn step(
     let mut records = Vec::new();
     let mut bytes = 0;
     let mut has_purged_rows = false;
-    for (released_at, id, hash, size, place, is_row, is_linked) in rows {
-        if is_linked {
+    for (released_at, id, hash, size, place, is_row, is_linked) in from_json::<Vec<Columns>>(&rows)? {
+        let is_row = is_row != 0;
+        if is_linked != 0 {
             return Err(contradiction("a needed block counts as garbage"));
         }
-        let key = Key::from_bytes(hash);
+        let key = Key::from_bytes(hex::decode(hash).unwrap_or_default());
         if !is_row && place.is_none() {
             files.push(key.clone());
         }

@@ -26,16 +26,18 @@ type Place = (Option<i64>, Option<Vec<u8>>, Vec<u8>);
 /// Fails if the data of one of these blocks is wrong because its row leads to the wrong place.
 pub(super) async fn check_places(connection: &mut SqliteConnection, keys: &[Key]) -> sqlx::Result<()> {
     let query = concat!(
-        "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
-        block_id!("j.value"),
-        " LEFT JOIN records r ON r.place = b.place WHERE ",
+        "SELECT total(",
         disagrees_with_record!(),
-        ")"
+        ") > 0, total(b.place IS NULL OR b.small IS NOT NULL) > 0 FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
+        block_id!("j.value"),
+        " LEFT JOIN records r ON r.place = b.place"
     );
-    if sqlx::query_scalar(query).bind(key_list(keys.iter())).fetch_one(&mut *connection).await? {
+    let (disagrees, may_have_rows) =
+        sqlx::query_as(query).bind(key_list(keys.iter())).fetch_one(&mut *connection).await?;
+    if disagrees {
         return Err(contradiction("a block and its record disagree"));
     }
-    check_rows(connection, keys).await
+    if may_have_rows { check_rows(connection, keys).await } else { Ok(()) }
 }
 
 /// The same for the small blocks of formats 2 and 3.

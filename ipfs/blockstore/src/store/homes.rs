@@ -7,6 +7,7 @@ use sqlx::SqliteConnection;
 use super::{Shared, Store};
 use crate::Result;
 use crate::files::{BlockFiles, is_shortage};
+use crate::graph::from_json;
 use crate::key::Key;
 use crate::lookup::{block_id, key_list};
 use crate::packs::{PackReader, Place};
@@ -93,12 +94,11 @@ pub(super) async fn places_of<'a>(
     keys: impl Iterator<Item = &'a Key>,
 ) -> sqlx::Result<Vec<Option<Place>>> {
     let query = concat!(
-        "SELECT b.place FROM json_each(?) j LEFT JOIN blocks b ON b.id = ",
-        block_id!("j.value"),
-        " ORDER BY j.key"
+        "SELECT json_group_array(b.place + 0 ORDER BY j.key) FROM json_each(?) j LEFT JOIN blocks b ON b.id = ",
+        block_id!("j.value")
     );
-    let places: Vec<Option<i64>> = sqlx::query_scalar(query).bind(key_list(keys)).fetch_all(connection).await?;
-    Ok(places.into_iter().map(|place| place.map(Place::of_number)).collect())
+    let places: String = sqlx::query_scalar(query).bind(key_list(keys)).fetch_one(connection).await?;
+    Ok(from_json::<Vec<Option<i64>>>(&places)?.into_iter().map(|place| place.map(Place::of_number)).collect())
 }
 
 impl Store {

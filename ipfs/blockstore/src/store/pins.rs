@@ -12,7 +12,6 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{QUICK_LINKS, Shared, Store, closed};
 use crate::graph::{Node, Release, Writing, for_list, hex_list, list};
-use crate::lookup::block_id;
 use crate::{PinState, Result, StoreError};
 
 /// Maximum number of requests in one transaction or query.
@@ -271,35 +270,26 @@ async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
 }
 
 /// Returns the steps of the changes, with [`Step::Pinned`] for those that have been tried and need nothing.
-async fn finish_whole(
-    shared: &Shared,
-    connection: &mut SqliteConnection,
-    changes: &[Change],
-) -> sqlx::Result<Vec<Step>> {
+async fn finish_whole(shared: &Shared, writing: &mut Writing, changes: &[Change]) -> sqlx::Result<Vec<Step>> {
     let mut steps: Vec<Step> = changes.iter().map(|change| change.step).collect();
+    // Damage may not have reached the roots yet.
+    if shared.totals.lock().damaged > 0 {
+        return Ok(steps);
+    }
     let mut tried = Vec::new();
-    let mut roots = Vec::new();
     for (at, change) in changes.iter().enumerate() {
         if let Step::Tried(mode) = change.step
             && let [root] = &Node::roots(&change.cid, mode)[..]
         {
-            tried.push((at, mode));
-            roots.push(json!([root.key.for_lookup(), root.codec]));
+            tried.push((at, mode, root.clone()));
         }
     }
-    // Damage may not have reached the roots yet.
-    if tried.is_empty() || shared.totals.lock().damaged > 0 {
-        return Ok(steps);
-    }
 
-    let query = concat!(
-        "SELECT j.key FROM json_each(?) j CROSS JOIN nodes n ON n.id = (j.value ->> 1) + 8 * ",
-        block_id!("j.value ->> 0"),
-        " WHERE n.state = 2 AND n.whole AND n.lacks = 0 AND n.needed"
-    );
-    let whole: Vec<u32> = sqlx::query_scalar(query).bind(json!(roots).to_string()).fetch_all(connection).await?;
-    for (at, mode) in whole.into_iter().map(|position| tried[position as usize]) {
-        steps[at] = Step::Pinned(mode);
+    let ids = writing.node_ids(&Vec::from_iter(tried.iter().map(|(_, _, root)| root))).await?;
+    for ((at, mode, _), id) in tried.into_iter().zip(ids) {
+        if writing.is_whole_and_needed(id) {
+            steps[at] = Step::Pinned(mode);
+        }
     }
     Ok(steps)
 }

@@ -136,11 +136,16 @@ impl Store {
 
     /// Changes holds, unless they have ended.
     pub async fn update_holds(&self, holds: Vec<Hold>) -> Result<()> {
-        // If a power cut undoes this stage, the hold only lasts longer.
-        if holds.iter().all(|hold| hold.stage == Stage::Pinned) {
-            return self.change_holds_unsynced(vec![Change::Update(holds)]).await;
-        }
         self.change_holds(vec![Change::Update(holds)]).await
+    }
+
+    /// Moves a hold from [`Stage::Waiting`] to [`Stage::Pinned`], with this number. This needs no sync, because after a
+    /// power cut the hold would only last longer.
+    pub async fn set_pinned(&self, id: u64, number: u64) -> Result<()> {
+        let update = sqlx::query("UPDATE holds SET stage = 2, number = ? WHERE id = ? AND stage = 1");
+        let update = update.bind(number.cast_signed()).bind(id.cast_signed());
+        self.shared.run("record an upload", update.execute(&self.shared.database.writer)).await?;
+        Ok(())
     }
 
     /// The blocks of these holds become garbage, unless something else needs them. A hold that may have a record stays
@@ -159,14 +164,10 @@ impl Store {
     }
 
     async fn change_holds(&self, changes: Vec<Change>) -> Result<()> {
-        self.change_holds_unsynced(changes).await?;
-        self.shared.run("record an upload", self.shared.database.sync()).await
-    }
-
-    async fn change_holds_unsynced(&self, changes: Vec<Change>) -> Result<()> {
         let (answer, answered) = oneshot::channel();
         self.hold_changes.send(Request { changes, answer }).await.map_err(|_| closed())?;
-        answered.await.map_err(|_| closed())?
+        answered.await.map_err(|_| closed())??;
+        self.shared.run("record an upload", self.shared.database.sync()).await
     }
 
     /// Returns some of the holds in a stage whose IDs are above `after`, the oldest first.
