@@ -9,7 +9,6 @@ use std::borrow::Borrow;
 use parking_lot::Mutex;
 use sqlx::SqliteConnection;
 
-use crate::graph::to_json;
 use crate::key::{Key, SHORT_BYTES};
 
 /// Number of different short keys.
@@ -40,7 +39,8 @@ pub(crate) use block_id;
 
 /// A list for [`block_id`].
 pub fn key_list(keys: impl IntoIterator<Item = impl Borrow<Key>>) -> String {
-    to_json(&Vec::from_iter(keys.into_iter().map(|key| key.borrow().for_lookup())))
+    let texts: Vec<String> = keys.into_iter().map(|key| key.borrow().for_lookup()).collect();
+    serde_json::to_string(&texts).unwrap_or_default()
 }
 
 /// Goes round through the short keys while blocks are added. Nothing depends on its position but speed.

@@ -3,26 +3,13 @@
 use std::collections::{BTreeSet, HashSet};
 
 use super::rows::{BlockRow, Parsed};
+use super::writing::Link;
 use super::{NODES_PER_BLOCK, Node, PURGED_AT, Release, Writing, for_list, from_json, list, to_json};
 use crate::database::contradiction;
 use crate::running_clock::RunningClock;
 
-/// The IDs of a parent and its child. The parent is a node, or the negated ID of a pin or a hold.
-pub type Link = (i64, i64);
-
 /// Maximum number of links that one query returns. The SQL statements contain it as a literal.
 pub(super) const LINKS_AT_ONCE: usize = 4096;
-
-pub(super) const INSERT_LINKS: &str = "INSERT OR IGNORE INTO links SELECT value ->> 0, value ->> 1 FROM jsonb_each(?);";
-
-/// The links that have been added since the last flush. A new node has no others, so its links need no query.
-#[derive(Default)]
-pub(super) struct AddedLinks {
-    to_children: BTreeSet<Link>,
-    /// The child first. Without pins and holds.
-    to_parents: BTreeSet<Link>,
-    pub unwritten: Vec<Link>,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Direction {
@@ -82,14 +69,6 @@ impl Writing {
             }
             self.added.unwritten.push((parent, child));
             self.count_link((parent, child), 1);
-        }
-        Ok(())
-    }
-
-    pub(super) async fn write_links(&mut self) -> sqlx::Result<()> {
-        let links = std::mem::take(&mut self.added.unwritten);
-        if !links.is_empty() {
-            for_list(self, INSERT_LINKS, &to_json(&links)).await?;
         }
         Ok(())
     }

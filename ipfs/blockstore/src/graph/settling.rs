@@ -5,9 +5,9 @@
 
 use std::collections::HashMap;
 
-use super::links::{Direction, LINKS_AT_ONCE, Link};
+use super::links::{Direction, LINKS_AT_ONCE};
 use super::rows::{BlockRow, Change};
-use super::writing::Summary;
+use super::writing::{Link, Summary};
 use super::{NODES_PER_BLOCK, Writing, from_json};
 use crate::clock::now;
 

@@ -5,9 +5,8 @@ use std::ops::{Deref, DerefMut, RangeInclusive};
 
 use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, Transaction};
 
-use super::links::{AddedLinks, INSERT_LINKS};
 use super::rows::{BlockRow, Change, NodeRow, Parsed, State, Totals};
-use super::{NODES_PER_BLOCK, Node, from_json, list, to_json};
+use super::{NODES_PER_BLOCK, Node, for_list, from_json, list, to_json};
 use crate::database::contradiction;
 use crate::key::Key;
 use crate::lookup::{block_id, key_list};
@@ -48,6 +47,7 @@ const UPDATE_BLOCKS: &str = "UPDATE blocks SET size = j.value ->> 1, small = j.v
     FROM jsonb_each(?) j WHERE blocks.id = j.value ->> 0;";
 const WRITE_NODES: &str = "INSERT OR REPLACE INTO nodes SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3,
     value ->> 4, value ->> 5, value ->> 6, value ->> 7 FROM jsonb_each(?);";
+const INSERT_LINKS: &str = "INSERT OR IGNORE INTO links SELECT value ->> 0, value ->> 1 FROM jsonb_each(?);";
 /// Takes the differences.
 const UPDATE_TOTALS: &str =
     "WITH d (list) AS (SELECT ?) UPDATE totals SET (blocks, bytes, file_bytes, garbage_bytes, damaged)
@@ -80,6 +80,18 @@ impl Summary {
     pub fn is_settled(&self) -> bool {
         !self.due.contains(&true)
     }
+}
+
+/// The IDs of a parent and its child. The parent is a node, or the negated ID of a pin or a hold.
+pub type Link = (i64, i64);
+
+/// The links that have been added since the last flush. A new node has no others, so its links need no query.
+#[derive(Default)]
+pub(super) struct AddedLinks {
+    pub to_children: BTreeSet<Link>,
+    /// The child first. Without pins and holds.
+    pub to_parents: BTreeSet<Link>,
+    pub unwritten: Vec<Link>,
 }
 
 struct Cached<T> {
@@ -322,6 +334,14 @@ impl Writing {
             query.fetch_one(&mut **self).await?;
         let totals = Totals { blocks, bytes, file_bytes, garbage_bytes, damaged };
         Ok(Summary { totals, due: [acquire, release, judge] })
+    }
+
+    pub(super) async fn write_links(&mut self) -> sqlx::Result<()> {
+        let links = std::mem::take(&mut self.added.unwritten);
+        if !links.is_empty() {
+            for_list(self, INSERT_LINKS, &to_json(&links)).await?;
+        }
+        Ok(())
     }
 
     async fn delete_unused(&mut self, differences: &mut [i64; 5]) -> sqlx::Result<()> {

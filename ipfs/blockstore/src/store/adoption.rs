@@ -11,7 +11,7 @@ use pinfold_base::Cid;
 use pinfold_base::worker::Run;
 use sqlx::SqliteConnection;
 
-use super::put::Origin;
+use super::arrivals::Origin;
 use super::{PinRow, Shared, Store, homes};
 use crate::database::{set, setting};
 use crate::files::{BlockFiles, MAX_SMALL_BYTES};

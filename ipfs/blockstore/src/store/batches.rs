@@ -7,8 +7,8 @@ use std::sync::Arc;
 use pinfold_base::size::size_text;
 use sqlx::SqliteConnection;
 
+use super::arrivals::{Arrival, Group, Origin};
 use super::homes::{Home, HomeReader};
-use super::put::{Arrival, Group, Origin};
 use super::{Holding, Shared, consistency, holds};
 use crate::StoreError;
 use crate::clock::now;

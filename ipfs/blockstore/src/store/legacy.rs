@@ -12,7 +12,7 @@ use pinfold_base::files::sync_folder;
 use pinfold_sqlite::Durability;
 use sqlx::{ConnectOptions as _, Connection as _, SqliteConnection};
 
-use super::put::Origin;
+use super::arrivals::Origin;
 use super::{Adoption, Shared, Store};
 use crate::Result;
 use crate::database::{is_damage_of_unchecked, set, setting};

@@ -2,6 +2,7 @@
 
 mod adoption;
 mod appending;
+mod arrivals;
 mod batches;
 mod caching;
 mod checksums;
@@ -95,7 +96,7 @@ pub struct Options {
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
-    groups: mpsc::Sender<put::Group>,
+    groups: mpsc::Sender<arrivals::Group>,
     pin_changes: mpsc::Sender<pins::Change>,
     hold_changes: mpsc::Sender<holds::Request>,
     lookups: mpsc::Sender<pins::Lookup>,

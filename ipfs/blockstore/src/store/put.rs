@@ -4,16 +4,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use ipfs_unixfs::Verified;
 use pinfold_base::Cid;
 use tokio::sync::{mpsc, oneshot};
 
+use super::arrivals::{Arrival, Group, Origin};
 use super::{OpenHold, Shared, Store, batches, closed};
 use crate::Result;
-use crate::files::MAX_SMALL_BYTES;
-use crate::graph::Node;
-use crate::key::{Checksum, Key};
+use crate::key::Key;
 
 /// Maximum size of the blocks that are queued or being written. When it is reached, callers wait.
 pub(super) const QUEUED_BYTES: usize = 32 * 1024 * 1024;
@@ -27,62 +25,6 @@ const BATCH_ROWS: usize = 2048;
 /// Approximate maximum number of rows in a group, and the number up to which it passes larger ones.
 const GROUP_ROWS: usize = 512;
 const FEW_ROWS: usize = 16;
-
-/// Where blocks come from.
-#[derive(Clone, Debug)]
-pub(super) enum Origin {
-    Upload(Arc<OpenHold>),
-    /// They are all blocks of an upload, which gets the hold with this ID and waits for the pin of its root.
-    Finished {
-        hold: u64,
-        root: Box<Cid>,
-    },
-    /// A pin needs them already. It may be known by the key of its root.
-    Fetched(Option<Key>),
-    /// They have just been read from this store.
-    Disk,
-    /// The same, for an upload.
-    Vouched(Arc<OpenHold>),
-    /// They were found on the disk outside of the index, and count as garbage since this time until a pin needs them.
-    Adopted(i64),
-}
-
-impl Origin {
-    /// Whether the blocks are not on this disk yet.
-    pub fn is_new(&self) -> bool {
-        match self {
-            Origin::Upload(_) | Origin::Finished { .. } | Origin::Fetched(_) => true,
-            Origin::Disk | Origin::Vouched(_) | Origin::Adopted(_) => false,
-        }
-    }
-
-    /// Equal for blocks that will be read together.
-    fn source(&self) -> (u64, Option<&Key>) {
-        match self {
-            Origin::Upload(hold) | Origin::Vouched(hold) => (hold.id(), None),
-            Origin::Finished { hold, .. } => (*hold, None),
-            Origin::Fetched(pin) => (0, pin.as_ref()),
-            Origin::Disk | Origin::Adopted(_) => (0, None),
-        }
-    }
-}
-
-/// A block that is ready to be written.
-pub(super) struct Arrival {
-    pub node: Node,
-    pub data: Bytes,
-    /// `None` if the links cannot be read.
-    pub children: Option<Vec<Node>>,
-    pub checksum: Checksum,
-}
-
-/// Blocks that are stored together or not at all.
-pub(super) struct Group {
-    pub arrivals: Vec<Arrival>,
-    pub origin: Origin,
-    answer: oneshot::Sender<Result<()>>,
-    rows: usize,
-}
 
 /// Queued blocks. They are stored even if this is dropped.
 pub struct Enqueued(oneshot::Receiver<Result<()>>);
@@ -188,20 +130,6 @@ impl Store {
     }
 }
 
-impl Arrival {
-    fn of(block: Verified) -> Arrival {
-        let cid = *block.cid();
-        let data = block.into_data();
-        let children = Node::children(&cid, &data);
-        let node = Node::of(&cid);
-        Arrival { checksum: node.key.checksum(&data), node, data, children }
-    }
-
-    pub fn is_small(&self) -> bool {
-        self.data.len() <= MAX_SMALL_BYTES
-    }
-}
-
 /// Writes queued blocks until the store is dropped.
 pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Group>) {
     let mut waiting = VecDeque::new();
@@ -240,11 +168,4 @@ fn next_batch(waiting: &mut VecDeque<Group>) -> Vec<Group> {
     }
     batch.sort_by(|one, other| one.origin.source().cmp(&other.origin.source()));
     batch
-}
-
-impl Group {
-    pub fn end(self, outcome: Result<()>) {
-        drop(self.origin);
-        let _ = self.answer.send(outcome);
-    }
 }

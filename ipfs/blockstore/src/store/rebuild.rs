@@ -12,8 +12,8 @@ use pinfold_base::Cid;
 use pinfold_base::worker::Run;
 use sqlx::SqlitePool;
 
+use super::arrivals::Origin;
 use super::homes::{Home, HomeReader};
-use super::put::Origin;
 use super::{Shared, Store};
 use crate::clock::now;
 use crate::database::DAMAGED_PREFIX;

@@ -18,6 +18,7 @@ use crate::packs::PACKS;
 
 /// The variable that `intercept.c` reads.
 const FOLDER: &str = "POWER_CUT_FOLDER";
+const WAL: &str = "store.db-wal";
 const SECTOR_BYTES: usize = 512;
 
 /// The files of a store, by their paths within it.
@@ -39,6 +40,8 @@ pub struct State {
     synced: Image,
     /// The packs that existed at the last sync of their folder.
     named: BTreeSet<PathBuf>,
+    /// The kernel does not write the pages of a failed sync again, so the WAL has a gap until it begins anew.
+    has_wal_gap: bool,
     /// These syncs have no effect.
     pub ignored: Option<Sync>,
     /// Number of writes and syncs after which the power is cut, or one of them fails.
@@ -81,6 +84,7 @@ impl Disk {
             store: PathBuf::new(),
             synced: Image::new(),
             named: BTreeSet::new(),
+            has_wal_gap: false,
             ignored: None,
             cut_after: None,
             fail_after: None,
@@ -116,6 +120,7 @@ impl Disk {
         state.random = StdRng::seed_from_u64(seed);
         state.named = image.keys().cloned().collect();
         state.synced = image;
+        state.has_wal_gap = false;
         (state.cut_after, state.fail_after, state.image) = (None, None, None);
         state.store.clone()
     }
@@ -136,10 +141,15 @@ impl State {
             return None;
         }
         if is_due(&mut self.fail_after) {
-            return Some(if call == "w" && self.random.random() { Errno::NOSPC } else { Errno::IO });
+            self.has_wal_gap |= call == "o" && name == Path::new(WAL);
+            return Some(if matches!(call, "w" | "h") && self.random.random() { Errno::NOSPC } else { Errno::IO });
+        }
+        if name == Path::new(WAL) && self.has_wal_gap {
+            self.has_wal_gap = call != "h";
+            return None;
         }
         let sync = match (call, name.starts_with(PACKS)) {
-            ("w", _) => return None,
+            ("w" | "h", _) => return None,
             _ if path.is_dir() => Sync::Folder,
             ("d", true) => Sync::Appended,
             (_, true) => Sync::Erased,
@@ -162,7 +172,7 @@ impl State {
         let packs = fs::read_dir(self.store.join(PACKS))
             .unwrap()
             .map(|entry| Path::new(PACKS).join(entry.unwrap().file_name()));
-        let others = ["store.db", "store.db-wal", "index.db"].map(PathBuf::from);
+        let others = ["store.db", WAL, "index.db"].map(PathBuf::from);
         packs.chain(others.into_iter().filter(|name| self.store.join(name).exists())).collect()
     }
 

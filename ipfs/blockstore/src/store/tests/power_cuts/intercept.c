@@ -3,6 +3,7 @@
 
 #define _GNU_SOURCE
 #include <errno.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -35,7 +36,7 @@ static int ask(char letter, int file) {
 }
 
 ssize_t pwrite64(int file, const void *buffer, size_t bytes, off_t offset) {
-    return ask('w', file) == 0 ? syscall(SYS_pwrite64, file, buffer, bytes, offset) : -1;
+    return ask(offset == 0 ? 'h' : 'w', file) == 0 ? syscall(SYS_pwrite64, file, buffer, bytes, offset) : -1;
 }
 
 ssize_t pwrite(int file, const void *buffer, size_t bytes, off_t offset) {
@@ -47,6 +48,7 @@ int fsync(int file) {
     return ask('s', file);
 }
 
+// Only the store's own handle of the WAL is not open for reading.
 int fdatasync(int file) {
-    return ask('d', file);
+    return ask((fcntl(file, F_GETFL) & O_ACCMODE) == O_WRONLY ? 'o' : 'd', file);
 }
