@@ -8,6 +8,7 @@ use std::time::Duration;
 use ipfs_gateway::Denylist;
 use ipfs_network::names::Records;
 use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reader, Sources};
+use pinfold_common::idle::doze;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::{essential, finite};
@@ -25,7 +26,7 @@ use crate::node::{AbsentNode, PeerExchange};
 use crate::{Backend, Config, Listeners, Surroundings, run_with};
 
 /// Interval at which the connector looks whether its stage is still the right one.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum time for which a node on a failed disk may take to close.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -69,7 +70,7 @@ pub async fn run(
             // A node that is open goes on serving when its disk turns read-only.
             let mut now = stage.clone();
             loop {
-                sleep(POLL_INTERVAL).await;
+                doze(POLL_INTERVAL).await;
                 match due_stage(config, surroundings, &now, fatal.as_ref()) {
                     Stage::ReadOnly if now == Stage::Writable => now = Stage::ReadOnly,
                     due if due != now => return end.trigger(),

@@ -224,6 +224,10 @@ impl Cluster {
         self.troubles.clone()
     }
 
+    pub fn to_monitor(&self) -> Channel {
+        self.channels.to(ServiceKind::Monitor, &self.own, &self.services.monitor)
+    }
+
     pub fn monitor(&self) -> MonitorClient<Channel> {
         self.monitor.clone()
     }

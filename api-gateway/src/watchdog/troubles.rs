@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use pinfold_common::Result;
+use pinfold_common::rpc::monitor_starts::monitor_starts;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_doctor::{Doctor, Finding, is_well, troubles};
 use tokio::time::{Instant, sleep};
@@ -15,8 +17,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest interval while something is wrong. It is short, so that people see the effect of what they do.
 const MAX_TROUBLED_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval at which the last result is repeated, for a monitor that has restarted.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which the gateway looks whether its peer has become ready, or has ceased to be.
+const READY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn report_troubles(doctor: Doctor, cluster: Arc<Cluster>, shutdown: Shutdown) -> Result<()> {
     shutdown.race(keep_reporting(&doctor, &cluster)).await.unwrap_or(Ok(()))
@@ -25,6 +27,7 @@ pub async fn report_troubles(doctor: Doctor, cluster: Arc<Cluster>, shutdown: Sh
 async fn keep_reporting(doctor: &Doctor, cluster: &Cluster) -> Result<()> {
     let mut keys = Vec::new();
     let mut interval = MIN_INTERVAL;
+    let mut starts = monitor_starts(cluster.to_monitor());
     loop {
         let was_ready = cluster.view().ready;
         let own = doctor.own_facts().await?;
@@ -35,12 +38,19 @@ async fn keep_reporting(doctor: &Doctor, cluster: &Cluster) -> Result<()> {
         keys = found_keys;
 
         let next_check = Instant::now() + interval;
+        let mut is_reported = false;
         loop {
-            // If the monitor is down, the other peers notice that themselves.
-            if let Err(error) = doctor.report(&own, found.clone()).await {
-                tracing::debug!(%error, "cannot report the troubles of this peer");
+            if !is_reported {
+                // If the monitor is down, the other peers notice that themselves.
+                let reported = doctor.report(&own, found.clone()).await;
+                is_reported = reported
+                    .inspect_err(|error| tracing::debug!(%error, "cannot report the troubles of this peer"))
+                    .is_ok();
             }
-            sleep(REPEAT_INTERVAL.min(next_check.saturating_duration_since(Instant::now()))).await;
+            tokio::select! {
+                () = sleep(READY_INTERVAL.min(next_check.saturating_duration_since(Instant::now()))) => {}
+                _ = starts.next() => is_reported = false,
+            }
             if Instant::now() >= next_check || cluster.view().ready != was_ready {
                 break;
             }

@@ -3,4 +3,5 @@
 pub mod audience;
 pub mod channel;
 pub mod line;
+pub mod monitor_starts;
 pub mod wire_version;

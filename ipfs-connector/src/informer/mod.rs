@@ -9,15 +9,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::future::OptionFuture;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::model::peerset::PeersHandle;
 use pinfold_common::rpc::audience::MemberStatus;
-use pinfold_common::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call};
+use pinfold_common::rpc::channel::{Channels, call};
+use pinfold_common::rpc::monitor_starts::monitor_starts;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{PeerId, Result};
+use pinfold_proto::monitor::PublishCall;
 use pinfold_proto::monitor::monitor_client::MonitorClient;
-use pinfold_proto::monitor::{LatestMetricsCall, PublishCall};
 use pinfold_proto::types::{IpfsId, Metric};
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -29,8 +32,6 @@ use crate::trigger::Trigger;
 
 /// Timeout of a request to monitor-svc.
 const PUBLISH_DEADLINE: Duration = Duration::from_secs(5);
-/// Interval at which monitor-svc is asked whether it still has the metrics.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay after the first failed publication. The delay doubles with each further failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum delay after a failed publication.
@@ -97,19 +98,15 @@ impl Publisher {
         let mut due = vec![Instant::now(); self.informers.len()];
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         let mut publish_identity = true;
-        // Name of one published metric. If monitor-svc no longer has this metric, all metrics are published again.
-        let mut published_name: Option<String> = None;
-        let mut check_at = Instant::now() + CHECK_INTERVAL;
+        let mut starts = monitor_starts(self.channel());
         loop {
             let ipfs = without_local_addresses(health.borrow_and_update().to_proto());
             let (metrics, next) = self.measure(&due).await;
-            let name = metrics.first().map(|metric| metric.name.clone());
             let published =
                 if metrics.is_empty() && !publish_identity { Ok(()) } else { self.publish(metrics, ipfs).await };
             match published {
                 Ok(()) => {
                     due = next;
-                    published_name = name.or(published_name);
                     publish_identity = false;
                     backoff.reset();
                 }
@@ -122,9 +119,13 @@ impl Publisher {
                     continue;
                 }
             }
-            let wait_until = due.iter().copied().min().unwrap_or(check_at).min(check_at);
+            let wait_until = due.iter().copied().min();
             tokio::select! {
-                () = tokio::time::sleep_until(wait_until) => {}
+                Some(()) = OptionFuture::from(wait_until.map(tokio::time::sleep_until)) => {}
+                _ = starts.next() => {
+                    due = vec![Instant::now(); due.len()];
+                    publish_identity = true;
+                }
                 () = self.trigger.fired.notified() => due = vec![Instant::now(); due.len()],
                 changed = health.changed() => {
                     // This is always true, because `self.health` owns the sender.
@@ -133,15 +134,6 @@ impl Publisher {
                         publish_identity = true;
                     }
                 }
-            }
-            if Instant::now() >= check_at {
-                if let Some(name) = &published_name
-                    && !self.has_metric(name).await
-                {
-                    due = vec![Instant::now(); due.len()];
-                    publish_identity = true;
-                }
-                check_at = Instant::now() + CHECK_INTERVAL;
             }
         }
     }
@@ -167,24 +159,13 @@ impl Publisher {
         (metrics, next)
     }
 
-    fn client(&self) -> MonitorClient<Channel> {
-        let channel = self.channels.to(ServiceKind::Monitor, &self.own, &self.monitor);
-        MonitorClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    fn channel(&self) -> Channel {
+        self.channels.to(ServiceKind::Monitor, &self.own, &self.monitor)
     }
 
     async fn publish(&self, metrics: Vec<Metric>, ipfs: IpfsId) -> Result<()> {
         let request = PublishCall { service: ServiceKind::Connector.name().to_owned(), metrics, ipfs: Some(ipfs) };
-        call("publish metrics", PUBLISH_DEADLINE, self.client().publish(request)).await.map(drop)
-    }
-
-    /// Whether monitor-svc still has this peer's metric `name`. An unanswered request counts as "no".
-    async fn has_metric(&self, name: &str) -> bool {
-        let request = LatestMetricsCall { name: name.to_owned() };
-        let own = self.own.to_bytes();
-        match call("ask for own metrics", PUBLISH_DEADLINE, self.client().latest_metrics(request)).await {
-            Ok(reply) => reply.metrics.iter().any(|metric| metric.peer == own),
-            Err(_) => false,
-        }
+        call("publish metrics", PUBLISH_DEADLINE, MonitorClient::new(self.channel()).publish(request)).await.map(drop)
     }
 }
 

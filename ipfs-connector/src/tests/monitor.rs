@@ -8,13 +8,17 @@ use pinfold_common::model::peerset::{PeersHandle, View};
 use pinfold_common::program::server;
 use pinfold_common::security::tls::Tls;
 use pinfold_common::shutdown::Shutdown;
+use pinfold_proto::monitor::lifetime_server::{Lifetime, LifetimeServer};
 use pinfold_proto::monitor::monitor_server::{self, MonitorServer};
 use pinfold_proto::monitor::{
     AlertsCall, AlertsReply, AllocateReply, AllocateRequest, ContactReport, ContactsReply, LatestMetricsCall,
-    LatestMetricsReply, MetricNamesCall, MetricNamesReply, PublishCall, PublishReply, VerdictsCall, VerdictsReply,
+    LatestMetricsReply, LifetimeCall, LifetimeReply, MetricNamesCall, MetricNamesReply, PublishCall, PublishReply,
+    VerdictsCall, VerdictsReply,
 };
 use pinfold_proto::types::{IpfsId, Metric};
 use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 #[derive(Default)]
@@ -23,6 +27,8 @@ struct State {
     /// Number of publications of each metric.
     counts: BTreeMap<String, u32>,
     ipfs: Option<IpfsId>,
+    /// The open streams of the service `Lifetime`.
+    watchers: Vec<mpsc::Sender<Result<LifetimeReply, Status>>>,
 }
 
 /// Handle to the fake service, shared by all clones.
@@ -55,7 +61,8 @@ impl Monitor {
 pub async fn serve(monitor: Monitor, tls: Arc<Tls>, stop: Shutdown) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let routes = tonic::service::Routes::new(MonitorServer::new(monitor));
+    let routes =
+        tonic::service::Routes::new(MonitorServer::new(monitor.clone())).add_service(LifetimeServer::new(monitor));
     let members = Arc::new(PeersHandle::fixed(View::default()));
     tokio::spawn(server::serve(listener, tls, members, routes, stop));
     address
@@ -80,12 +87,8 @@ impl monitor_server::Monitor for Monitor {
         Ok(Response::new(PublishReply {}))
     }
 
-    async fn latest_metrics(
-        &self,
-        request: Request<LatestMetricsCall>,
-    ) -> Result<Response<LatestMetricsReply>, Status> {
-        let own = self.0.lock().metrics.get(&request.into_inner().name).cloned();
-        Ok(Response::new(LatestMetricsReply { metrics: own.into_iter().collect() }))
+    async fn latest_metrics(&self, _: Request<LatestMetricsCall>) -> Result<Response<LatestMetricsReply>, Status> {
+        not_here()
     }
 
     async fn contacts(&self, _: Request<Streaming<ContactReport>>) -> Result<Response<ContactsReply>, Status> {
@@ -106,5 +109,16 @@ impl monitor_server::Monitor for Monitor {
 
     async fn alerts(&self, _: Request<AlertsCall>) -> Result<Response<AlertsReply>, Status> {
         not_here()
+    }
+}
+
+#[tonic::async_trait]
+impl Lifetime for Monitor {
+    type WatchStream = ReceiverStream<Result<LifetimeReply, Status>>;
+
+    async fn watch(&self, _: Request<LifetimeCall>) -> Result<Response<Self::WatchStream>, Status> {
+        let (watcher, stream) = mpsc::channel(1);
+        self.0.lock().watchers.push(watcher);
+        Ok(Response::new(ReceiverStream::new(stream)))
     }
 }

@@ -3,6 +3,7 @@
 
 mod allocation;
 mod gossip;
+mod lifetime;
 mod monitor;
 mod troubles;
 mod witness;
@@ -14,6 +15,7 @@ use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::monitor::allocation_server::AllocationServer;
 use pinfold_proto::monitor::gossip_server::GossipServer;
+use pinfold_proto::monitor::lifetime_server::LifetimeServer;
 use pinfold_proto::monitor::monitor_server::MonitorServer;
 use pinfold_proto::monitor::troubles_server::TroublesServer;
 use pinfold_proto::monitor::witness_server::WitnessServer;
@@ -34,6 +36,7 @@ pub fn routes(state: &StateHandle, folder: &Path, shutdown: &Shutdown) -> Routes
             .max_encoding_message_size(MAX_MESSAGE_BYTES),
     )
     .add_service(process::service(folder, Vec::new()))
+    .add_service(LifetimeServer::new(lifetime::LifetimeService(shutdown.clone())))
     .add_service(TroublesServer::new(troubles).max_encoding_message_size(MAX_MESSAGE_BYTES))
     .add_service(
         GossipServer::new(gossip)

@@ -9,7 +9,7 @@ use super::MonitorState;
 use crate::clock::Now;
 use crate::ping::truncate_troubles;
 
-/// Time for which this peer's report is valid. The gateway repeats it every few seconds.
+/// Time for which this peer's report is valid. The gateway sends one at least every ten seconds.
 pub(super) const REPORT_TTL: Duration = Duration::from_secs(30);
 
 impl MonitorState {
