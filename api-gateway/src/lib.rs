@@ -218,7 +218,7 @@ pub fn public_apis(
 }
 
 fn connect(config: &Config, shutdown: &Shutdown) -> (Arc<Cluster>, Arc<Accounts>) {
-    let channels = Channels::new(config.tls.clone()).with_connector_socket(config.file.folder());
+    let channels = Channels::new(config.tls.clone());
     let accounts = Accounts::follow(&channels, &config.services.consensus, shutdown.clone());
     (Arc::new(Cluster::new(config, channels, shutdown.clone())), accounts)
 }

@@ -70,13 +70,12 @@ use ipfs_node::EmbeddedNode;
 use network::Participant;
 use node::IpfsNode;
 use pinfold_common::byte_rate::ByteRate;
-use pinfold_common::machine::unix_socket;
 use pinfold_common::model::peerset::PeersHandle;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::program::server;
 pub use pinfold_common::program::service::Listeners;
 use pinfold_common::program::workers::Worker;
-use pinfold_common::rpc::channel::{Channels, connector_socket};
+use pinfold_common::rpc::channel::Channels;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::essential;
@@ -313,10 +312,7 @@ async fn run_with(
     if let Some(listener) = listeners.metrics {
         tasks.spawn(essential("metrics server", serve_metrics(listener, stop()), stop()));
     }
-    let socket = unix_socket::bind(&connector_socket(&config.folder));
-    let socket = socket.inspect_err(|error| tracing::debug!(%error, "no Unix socket; the gateway uses the port")).ok();
-    let routes = grpc::routes(shared, &folder);
-    let serving = server::serve_with_socket(listeners.grpc, socket, config.tls, Arc::new(peers), routes, stop());
+    let serving = server::serve(listeners.grpc, config.tls, Arc::new(peers), grpc::routes(shared, &folder), stop());
     tasks.spawn(essential("gRPC server", serving, stop()));
 
     while tasks.join_next().await.is_some() {}

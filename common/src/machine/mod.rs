@@ -9,4 +9,3 @@ pub mod owner;
 pub mod partial_file;
 pub mod rotating_file;
 pub mod terminal;
-pub mod unix_socket;

@@ -1,5 +1,5 @@
-//! The gRPC server of every internal service. It accepts only mTLS connections of this cluster, and those of its own
-//! user on a Unix socket. It checks each request with [`AudienceLayer`].
+//! The gRPC server of every internal service. It accepts only mTLS connections of this cluster, and checks each request
+//! with [`AudienceLayer`].
 
 mod handshakes;
 
@@ -14,13 +14,12 @@ use handshakes::Handshakes;
 use multiaddr::Multiaddr;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::either::Either;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
@@ -88,25 +87,9 @@ pub async fn serve(
     routes: tonic::service::Routes,
     shutdown: Shutdown,
 ) -> Result<()> {
-    serve_with_socket(listener, None, tls, members, routes, shutdown).await
-}
-
-/// Like [`serve`]. The clients of `socket` count as services of this peer, because they could read its key anyway.
-pub async fn serve_with_socket(
-    listener: TcpListener,
-    socket: Option<UnixListener>,
-    tls: Arc<Tls>,
-    members: Arc<dyn Members>,
-    routes: tonic::service::Routes,
-    shutdown: Shutdown,
-) -> Result<()> {
     let closing = CancellationToken::new();
     let _close_on_return = closing.clone().drop_guard();
     let (accepted, incoming) = mpsc::channel(ACCEPTED_QUEUE);
-    if let Some(socket) = socket {
-        let own = ConnectedPeer { peer: tls.own(), issuer: issuer_of(&tls.authority())? };
-        tokio::spawn(accept_local(socket, own, accepted.clone(), closing.clone(), shutdown.clone()));
-    }
     tokio::spawn(accept(listener, tls.clone(), accepted, closing.clone(), shutdown.clone()));
     systemd::ready("running");
 
@@ -182,41 +165,13 @@ async fn accept(
                 Some(Ok(Ok((stream, peer, permit)))) => {
                     let closed = Box::pin(closing.cancelled_owned());
                     // Sending fails only after the server has stopped.
-                    let _ =
-                        accepted.send(Connection { stream: Either::Left(stream), peer, closed, _permit: permit }).await;
+                    let _ = accepted.send(Connection { stream, peer, closed, _permit: permit }).await;
                 }
                 Some(Ok(Err(error))) => failures.record(remote, &explain_handshake(&error)),
                 Some(Err(_)) => failures.record(remote, &format!("no handshake within {HANDSHAKE_DEADLINE:?}")),
                 None => failures.record(remote, "too many unfinished handshakes"),
             }
         });
-    }
-}
-
-/// Accepts the connections of root and of the user of this process.
-async fn accept_local(
-    socket: UnixListener,
-    own: ConnectedPeer,
-    accepted: mpsc::Sender<Connection>,
-    closing: CancellationToken,
-    shutdown: Shutdown,
-) {
-    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let users = [0, rustix::process::geteuid().as_raw()];
-    while let Some(outcome) = closing.run_until_cancelled(shutdown.race(socket.accept())).await.flatten() {
-        let Ok((stream, _)) = outcome.inspect_err(|error| tracing::warn!(%error, "cannot accept a connection")) else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        if stream.peer_cred().is_ok_and(|client| users.contains(&client.uid()))
-            && let Ok(permit) = permits.clone().try_acquire_owned()
-        {
-            let closed = Box::pin(closing.clone().cancelled_owned());
-            // Sending fails only after the server has stopped.
-            let _ = accepted
-                .send(Connection { stream: Either::Right(stream), peer: own.clone(), closed, _permit: permit })
-                .await;
-        }
     }
 }
 
@@ -261,7 +216,7 @@ impl HandshakeLog {
 
 /// A connection after a successful handshake. Reads fail after the server has stopped.
 struct Connection {
-    stream: Either<TlsStream<TcpStream>, UnixStream>,
+    stream: TlsStream<TcpStream>,
     peer: ConnectedPeer,
     /// Resolves when the server has stopped.
     closed: Pin<Box<WaitForCancellationFutureOwned>>,

@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,14 +14,12 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 pub use probe::Closed;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_util::either::Either;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::ids::shorten;
-use crate::machine::unix_socket;
 use crate::rpc::line;
 use crate::security::secret::Secrets;
 use crate::security::tls::{ServiceKind, Tls, peer_of_certificate, server_name};
@@ -54,11 +51,6 @@ const MAX_CHANNELS: usize = 4096;
 /// Error messages end with this text if the server has a different cluster secret.
 pub const DIFFERENT_SECRET: &str = "the server has a different cluster secret";
 
-/// The Unix socket on which a connector serves the other services of its peer, without TLS.
-pub fn connector_socket(peer_folder: &Path) -> PathBuf {
-    peer_folder.join("tracker/connector.sock")
-}
-
 type Key = (ServiceKind, PeerId, String);
 
 /// Alternative addresses (`host:port`) of the peers' consensus services, from the configuration.
@@ -69,7 +61,6 @@ pub type Hints = Arc<HashMap<PeerId, Vec<String>>>;
 pub struct Channels {
     tls: Arc<Tls>,
     hints: Hints,
-    connector_socket: Option<PathBuf>,
     /// Changed addresses of consensus services. Existing channels use them when they reconnect.
     redirects: Arc<Mutex<HashMap<PeerId, String>>>,
     cache: Arc<Mutex<HashMap<Key, Channel>>>,
@@ -89,12 +80,7 @@ impl Channels {
     /// Creates a cache. If a consensus service does not respond at its announced address, its channel tries the
     /// addresses in `hints`.
     pub fn with_hints(tls: Arc<Tls>, hints: Hints) -> Channels {
-        Channels { tls, hints, connector_socket: None, redirects: Arc::default(), cache: Arc::default() }
-    }
-
-    /// Reaches the connector of this peer through its [socket](connector_socket), if the two share their folder.
-    pub fn with_connector_socket(self, peer_folder: &Path) -> Channels {
-        Channels { connector_socket: Some(connector_socket(peer_folder)), ..self }
+        Channels { tls, hints, redirects: Arc::default(), cache: Arc::default() }
     }
 
     /// Returns a cache for the same services, but with its own connections.
@@ -149,7 +135,6 @@ impl Channels {
     fn new_channel(&self, service: ServiceKind, peer: &PeerId, host_port: &str) -> Channel {
         let target = Arc::new(self.target(service, peer, host_port));
         let tls = self.tls.clone();
-        let socket = self.connector_socket.clone().filter(|_| service == ServiceKind::Connector && *peer == self.own());
         // The connector below chooses the address. This URI is only used for the `:authority` header.
         let endpoint = Endpoint::from(Uri::from_static("http://pinfold.internal"));
         let agent = format!("{AGENT_PREFIX}{}", self.tls.wire_version());
@@ -165,8 +150,7 @@ impl Channels {
             .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
                 let target = target.clone();
                 let tls = tls.clone();
-                let socket = socket.clone();
-                async move { target.connect_nearby(socket.as_deref(), &tls).await.map(TokioIo::new) }
+                async move { target.connect(&tls).await.map(TokioIo::new) }
             }))
     }
 }
@@ -198,19 +182,6 @@ struct Target {
 struct NotConnected(Error);
 
 impl Target {
-    async fn connect_nearby(
-        &self,
-        socket: Option<&Path>,
-        tls: &Tls,
-    ) -> Result<Either<UnixStream, TlsStream<TcpStream>>, NotConnected> {
-        if let Some(socket) = socket
-            && let Ok(stream) = unix_socket::connect(socket).await
-        {
-            return Ok(Either::Left(stream));
-        }
-        self.connect(tls).await.map(Either::Right)
-    }
-
     async fn connect(&self, tls: &Tls) -> Result<TlsStream<TcpStream>, NotConnected> {
         let redirect = match self.service {
             ServiceKind::Consensus => self.redirects.lock().get(&self.peer).cloned(),

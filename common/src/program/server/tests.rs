@@ -280,42 +280,6 @@ async fn clients_refuse_servers_of_another_cluster_peer_or_service() {
 }
 
 #[tokio::test]
-async fn only_the_own_connector_is_reached_through_its_socket_and_only_while_that_answers() {
-    let (folder, secret, identity) = (tempfile::tempdir().unwrap(), ClusterSecret::generate(), Identity::generate());
-    let path = crate::rpc::channel::connector_socket(folder.path());
-    std::fs::create_dir(path.parent().unwrap()).unwrap();
-    let pull = async |service, peer: &PeerId, address: &str| {
-        let channel = channels(&secret, &identity).with_connector_socket(folder.path()).to(service, peer, address);
-        let reply = call("pull", TEST_DEADLINE, GossipClient::new(channel).pull(PullCall {})).await;
-        reply.map(|reply| reply.pings[0].peer_id.clone()).ok()
-    };
-    let serve_with = async |socket| {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let tls = Tls::new(&secret, &identity, ServiceKind::Connector).unwrap();
-        let routes = tonic::service::Routes::new(GossipServer::new(Echo));
-        tokio::spawn(serve_with_socket(
-            listener,
-            socket,
-            tls,
-            Arc::new(FixedMembers(Vec::new())),
-            routes,
-            Shutdown::new(),
-        ));
-        address
-    };
-    let own = &identity.peer_id;
-
-    drop(crate::machine::unix_socket::bind(&path).unwrap());
-    assert_eq!(pull(ServiceKind::Connector, own, &serve_with(None).await).await, Some(own.to_bytes()));
-
-    serve_with(crate::machine::unix_socket::bind(&path).ok()).await;
-    assert_eq!(pull(ServiceKind::Connector, own, "no port").await, Some(own.to_bytes()));
-    assert_eq!(pull(ServiceKind::Connector, &PeerId::random(), "no port").await, None);
-    assert_eq!(pull(ServiceKind::Monitor, own, "no port").await, None);
-}
-
-#[tokio::test]
 async fn servers_recognise_clients_with_another_cluster_secret() {
     let identity = Identity::generate();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
