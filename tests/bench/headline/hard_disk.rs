@@ -57,6 +57,8 @@ async fn start(folder: &Path, peers: u16) -> Result<Pair, BenchError> {
 /// Starts a peer again, with nothing of its disk in memory.
 async fn restart(peer: Pair, disk: &HardDisk, folder: &Path) -> Result<Pair, BenchError> {
     peer.0.stop().await;
+    // It has locked its folder.
+    drop(peer);
     disk.remount().await?;
     start(folder, 1).await
 }
