@@ -3,6 +3,7 @@
 //!
 //! All functions do blocking I/O and must run on blocking threads.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -115,13 +116,22 @@ impl BlockFiles {
         present(fs::metadata(self.path(key)).map(|metadata| metadata.len()))
     }
 
-    /// Deletes the files of blocks, and returns an error message for each failure. Missing files are ignored.
+    /// Deletes the files of blocks, and returns an error message for each failure. Missing files are ignored. The
+    /// folders are synced, because a file that returned without its row would be served again.
     pub fn remove(&self, keys: &[Key]) -> io::Result<Vec<String>> {
         let outcomes = in_parallel(keys, |key| {
             let failure = present(fs::remove_file(self.path(key))).err();
             Ok(failure.map(|error| format!("remove block {}: {error}", key.name())))
         })?;
-        Ok(outcomes.into_iter().flatten().collect())
+        let mut failures: Vec<String> = outcomes.into_iter().flatten().collect();
+        let folders: BTreeSet<PathBuf> =
+            keys.iter().filter_map(|key| Some(self.path(key).parent()?.to_owned())).collect();
+        for folder in folders {
+            if let Err(error) = present(sync_folder(&folder)) {
+                failures.push(format!("sync {}: {error}", folder.display()));
+            }
+        }
+        Ok(failures)
     }
 
     fn folder(&self, number: usize) -> PathBuf {

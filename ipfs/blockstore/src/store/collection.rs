@@ -12,6 +12,7 @@ use crate::database::{contradiction, set, setting};
 use crate::graph::{Node, PURGED_AT, RESCUED_AT, Writing, for_list, from_json, list};
 use crate::key::Key;
 use crate::packs::Place;
+use crate::syncing::empty_wal;
 use crate::{Result, StoreError, places};
 
 /// After the loss of the index, nothing that is found may be removed for this many seconds. The pins are lost too, and
@@ -185,6 +186,8 @@ async fn step(
     type Columns = (i64, i64, String, u64, Option<i64>, u8, u8);
 
     let _placing = shared.placing().await;
+    // A power cut must not undo what has made a deleted file garbage.
+    shared.database.sync().await?;
     let mut writing = shared.begin().await?;
     let unread = "SELECT EXISTS (SELECT 1 FROM nodes INDEXED BY to_read WHERE state = 1 AND needed AND parsed = 0)";
     let is_settled = writing.settle(shared.settled_at_once()).await?.is_settled();
@@ -241,6 +244,7 @@ async fn step(
 
     // The files go first, because that frees space for the transaction. After a crash, their rows are garbage without
     // data, which does no harm.
+    let has_files = !files.is_empty();
     let failures = shared.blocking(move |store| store.remove(&files)).await?;
     places::doom(&mut writing, &records).await?;
     if has_purged_rows {
@@ -248,6 +252,13 @@ async fn step(
     }
     clear_rows(&mut writing, &ids).await?;
     shared.commit_unsynced(writing).await?;
+    if has_files {
+        shared.database.sync().await?;
+    }
+    if has_purged_rows {
+        // This frees the pages of the rows at once. The rest of their bytes goes later, also if this fails.
+        let _ = empty_wal(&shared.database.writer).await;
+    }
     Ok(Step::Done(Collected { removed, failures }))
 }
 

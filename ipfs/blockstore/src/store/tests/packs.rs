@@ -238,6 +238,8 @@ async fn a_purge_leaves_no_byte_of_the_rows_of_earlier_formats() {
 
     store.purge(&Vec::from_iter(purged.iter().map(|block| *block.cid())), &[]).await.unwrap();
     assert_eq!(collect(&store, Cutoff::Purged).await, purged.len() - 10);
+    let wal = fs::metadata(folder.path().join("store.db-wal")).unwrap();
+    assert_eq!(wal.len(), 0, "most bytes go at once, even if the worker is paused");
     let folder = crash_image(&store).await;
     let store = open(&folder).await;
     assert!(store.warning().unwrap().contains("purged blocks may still be in the index"));

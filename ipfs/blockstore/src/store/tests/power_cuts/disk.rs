@@ -42,6 +42,8 @@ pub struct State {
     named: BTreeSet<PathBuf>,
     /// The kernel does not write the pages of a failed sync again, so the WAL has a gap until it begins anew.
     has_wal_gap: bool,
+    /// The kinds of all syncs so far.
+    pub syncs: Vec<Sync>,
     /// These syncs have no effect.
     pub ignored: Option<Sync>,
     /// Number of writes and syncs after which the power is cut, or one of them fails.
@@ -85,6 +87,7 @@ impl Disk {
             synced: Image::new(),
             named: BTreeSet::new(),
             has_wal_gap: false,
+            syncs: Vec::new(),
             ignored: None,
             cut_after: None,
             fail_after: None,
@@ -121,6 +124,7 @@ impl Disk {
         state.named = image.keys().cloned().collect();
         state.synced = image;
         state.has_wal_gap = false;
+        state.syncs.clear();
         (state.cut_after, state.fail_after, state.image) = (None, None, None);
         state.store.clone()
     }
@@ -155,6 +159,7 @@ impl State {
             (_, true) => Sync::Erased,
             (_, false) => Sync::Index,
         };
+        self.syncs.push(sync);
         if self.ignored == Some(sync) {
             return None;
         }

@@ -244,3 +244,20 @@ async fn the_loss_of_each_kind_of_sync_is_noticed() {
         panic!("nothing depends on the sync {sync:?}");
     }
 }
+
+/// Otherwise, a power cut could bring back the file without its row, or the row without its file.
+#[tokio::test]
+async fn the_file_of_an_old_block_is_deleted_between_two_syncs_of_the_index() {
+    let name = "store::tests::power_cuts::the_file_of_an_old_block_is_deleted_between_two_syncs_of_the_index";
+    let Some(disk) = Disk::for_test(name) else { return };
+    let store = Store::open(options(&disk.power_on(Image::new(), 0))).await.unwrap();
+    let blocks = [unique(0, LARGE)];
+    pin(&store, &blocks).await;
+    make_old(&store, &blocks).await;
+    unpin_each(&store, &blocks).await;
+    disk.state().syncs.clear();
+
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 1);
+
+    assert_eq!(disk.state().syncs, [Sync::Index, Sync::Folder, Sync::Index]);
+}
