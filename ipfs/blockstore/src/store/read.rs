@@ -125,10 +125,17 @@ impl Store {
         let found: Vec<Columns> = query.fetch_all(&self.shared.database.readers).await?;
         let row = |((cid, old), (size, is_removed, place, data, checksum)): ((&Cid, Option<Verified>), Columns)| {
             let data = data.or(old.map(|block| block.into_data().into()));
-            if size.is_none()
-                && let Some(home) = self.shared.replay.lock().home(&Key::of(cid))
-            {
-                return Row { cid: *cid, is_stored: false, is_removed: true, home, checksum: None };
+            if size.is_none() {
+                let (key, replay) = (Key::of(cid), self.shared.replay.lock());
+                if let Some(home) = replay.home(&key) {
+                    return Row {
+                        cid: *cid,
+                        is_stored: false,
+                        is_removed: !replay.is_held(&key),
+                        home,
+                        checksum: None,
+                    };
+                }
             }
             let (home, checksum) = (Home::of(place, size, data), checksums::of_column(checksum));
             Row { cid: *cid, is_stored: size.is_some(), is_removed, home, checksum }

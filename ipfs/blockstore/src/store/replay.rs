@@ -1,13 +1,17 @@
 //! Brings the ends of the packs into the index after a start. A power cut may have cost the index its newest commits, so
 //! they can have blocks and holds that were acknowledged.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 
-use super::homes::Home;
+use ipfs_unixfs::stored_links;
+use pinfold_base::Cid;
+
+use super::homes::{Home, HomeReader};
 use super::{Shared, Store};
 use crate::key::Key;
 use crate::packs::Place;
+use crate::packs::record::Entry;
 use crate::{Result, StoreError};
 
 #[derive(Default)]
@@ -16,12 +20,18 @@ pub(super) struct Replay {
     pub last_pack: u32,
     /// While the disk refuses the replay: where the blocks are, and whether there are holds. This is one pack at most.
     blocks: HashMap<Key, Home>,
+    /// Those of the blocks that the holds lead to.
+    held: HashSet<Key>,
     has_holds: bool,
 }
 
 impl Replay {
     pub fn home(&self, key: &Key) -> Option<Home> {
         self.blocks.get(key).cloned()
+    }
+
+    pub fn is_held(&self, key: &Key) -> bool {
+        self.held.contains(key)
     }
 
     pub fn finish(&mut self) {
@@ -70,11 +80,33 @@ impl Store {
 fn remember(shared: &Shared, start: Place) -> io::Result<()> {
     let Some(file) = shared.packs.for_reading(start.pack)? else { return Ok(()) };
     let scanned = file.scan(start.offset..Place::MAX_OFFSET)?;
+    let roots: Vec<Cid> = scanned.holds.iter().filter_map(|hold| hold.root(&scanned.blocks)).collect();
+    let home = |entry: Entry| {
+        let place = Place { offset: entry.offset, ..start };
+        (entry.header.key, Home::Pack { place, size: entry.header.data_bytes.into() })
+    };
+    let blocks: HashMap<Key, Home> = scanned.blocks.into_iter().map(home).collect();
+    let held = below(shared, roots, &blocks);
+
     let mut replay = shared.replay.lock();
     replay.has_holds |= !scanned.holds.is_empty();
-    for entry in scanned.blocks {
-        let home = Home::Pack { place: Place { offset: entry.offset, ..start }, size: entry.header.data_bytes.into() };
-        replay.blocks.insert(entry.header.key, home);
-    }
+    replay.blocks.extend(blocks);
+    replay.held.extend(held);
     Ok(())
+}
+
+/// Returns those of the blocks that can be reached from the roots.
+fn below(shared: &Shared, mut pending: Vec<Cid>, blocks: &HashMap<Key, Home>) -> HashSet<Key> {
+    let mut reader = HomeReader::new(shared);
+    let mut found = HashSet::new();
+    while let Some(cid) = pending.pop() {
+        let key = Key::of(&cid);
+        if let Some(home) = blocks.get(&key)
+            && found.insert(key.clone())
+            && let Ok(Some(data)) = reader.read(&key, home.clone())
+        {
+            pending.extend(stored_links(&cid, &data.into()).unwrap_or_default());
+        }
+    }
+    found
 }

@@ -39,6 +39,8 @@ async fn a_read_only_disk_serves_what_its_index_has_lost() {
     let (folder, _) = after_power_cut(&blocks).await;
     let store = Store::open(Options { is_read_only: true, ..options(folder.path()) }).await.unwrap();
     assert_eq!((store.usage().blocks, count_intact(&store, &blocks).await), (1, 4));
+    let cids: Vec<Cid> = blocks.iter().map(|block| *block.cid()).collect();
+    assert!(!store.get_run(&cids, crate::store::Reader::Stranger).await.unwrap().contains(&None));
 }
 
 #[tokio::test]
