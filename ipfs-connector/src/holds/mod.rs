@@ -15,12 +15,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipfs_node::{Hold, Stage};
+use ipfs_node::{Hold, Release, Stage};
 use pinfold_common::idle::doze;
 use pinfold_common::model::reservation::UNPINNED_SECONDS;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::{Cid, PeerId};
+use pinfold_proto::consensus::RemovalsCall;
+use pinfold_proto::consensus::pins_client::PinsClient;
+use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::space_client::SpaceClient;
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::ReservationsCall;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -28,7 +32,7 @@ use tonic::transport::Channel;
 
 pub use self::unpinned::Unpinned;
 use crate::error::Result;
-use crate::hold_table::Table;
+use crate::hold_table::{Table, parse_cids};
 use crate::tracker::Tracker;
 use crate::tracker::pinned_holds::{end_pinned, end_unless_pending};
 
@@ -37,6 +41,8 @@ const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 const LONG_INTERVAL: Duration = Duration::from_secs(10);
 /// Uploads that finish within this time are compared together.
 const GATHERING: Duration = Duration::from_millis(500);
+/// Seconds after which no gateway is still about to pin an upload with one root.
+const PINNING_SECONDS: i64 = 300;
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 
 /// All clones share their state.
@@ -52,6 +58,8 @@ pub struct Inner {
     previous: previous::Charges,
     review: watch::Sender<review::Sums>,
     has_new: Notify,
+    /// The running time at which the connector has started.
+    started_at: i64,
     /// Locked during a comparison.
     progress: Mutex<Progress>,
 }
@@ -78,6 +86,7 @@ impl Holds {
     /// `store_folder` is that of the embedded node.
     pub fn new(table: Table, tracker: Tracker, own: PeerId, store_folder: Option<&Path>) -> Holds {
         Holds(Arc::new(Inner {
+            started_at: table.now(),
             table,
             tracker,
             own,
@@ -129,7 +138,7 @@ impl Holds {
         let mut outcome = Ok(());
         if is_slow_due {
             progress.slow_work_at = Some(Instant::now());
-            outcome = self.end_unpaid_uploads().await.and(self.end_forgotten().await);
+            outcome = self.end_unpaid_uploads().await.and(self.end_forgotten().await).and(self.end_removed().await);
         }
         let has_unpinned = stages.iter().any(|stage| *stage >= Stage::Unrecorded);
         if is_slow_due || has_unpinned || progress.compared_log.is_none() {
@@ -153,10 +162,11 @@ impl Holds {
         self.has_new.notify_one();
     }
 
-    /// Records that the pinset has all pins that an upload gets, from this log index on.
-    pub async fn set_pinned(&self, id: u64, index: u64) -> Result<()> {
+    /// Records that the pinset has all pins that an upload gets, from this log index on. Its sync may wait for
+    /// `delay`.
+    pub async fn set_pinned(&self, id: u64, index: u64, delay: Duration) -> Result<()> {
         if let Some(node) = self.table.embedded() {
-            return Ok(node.store().set_pinned(id, index).await?);
+            return Ok(node.store().set_pinned(id, index, delay).await?);
         }
         let waiting = self.table.get(&[id]).await?.into_iter().filter(|hold| hold.stage == Stage::Waiting);
         self.table.update(waiting.map(|hold| Hold { stage: Stage::Pinned, number: index, ..hold }).collect()).await
@@ -177,6 +187,35 @@ impl Holds {
             }
         }
         Ok(())
+    }
+
+    /// A crash can cost the news that an upload has got its pin. Its hold must not keep the content public for an hour
+    /// after that pin has been removed.
+    async fn end_removed(&self) -> Result<()> {
+        let mut pages = self.table.pages(Stage::Waiting);
+        while let Some(mut page) = pages.next().await? {
+            page.retain(|hold| hold.since <= self.started_at && self.table.age(hold) >= PINNING_SECONDS);
+            if page.is_empty() || !self.tracker.catch_up().await {
+                break;
+            }
+            for hold in page {
+                if let [root] = parse_cids(&hold.note)[..]
+                    && self.is_removed(&root).await?
+                {
+                    self.table.end(&[hold.id], Release::Unpinned).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_removed(&self, root: &Cid) -> Result<bool> {
+        if !self.tracker.store.get(&CidBytes::from_parsed(&[*root])).await?.is_empty() {
+            return Ok(false);
+        }
+        let request = RemovalsCall { selection: Some(Selection::Cid(root.to_bytes())), ..RemovalsCall::default() };
+        let mut pinset = PinsClient::new(self.tracker.consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        Ok(!call("list the removed pins", CALL_DEADLINE, pinset.removals(request)).await?.removals.is_empty())
     }
 
     /// An interrupted upload stays only as long as its reservation.

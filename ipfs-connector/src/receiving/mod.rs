@@ -4,6 +4,7 @@ mod gathering;
 pub mod offers;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use ipfs_node::{EmbeddedNode, Measuring, Received as Verdict, Release};
@@ -28,6 +29,8 @@ use crate::tracker::Tracker;
 const MAX_WAITING_RETRIES: usize = 1024;
 /// With Kubo, the maximum number of blocks in an upload without a pin, if its user has a quota. Their CIDs are in memory.
 const MAX_UNPINNED_BLOCKS: usize = 500_000;
+/// Time in which the tracker has usually finished the pin of an upload.
+const PIN_TIME: Duration = Duration::from_millis(30);
 
 pub struct Uploads {
     tracker: Tracker,
@@ -219,7 +222,9 @@ impl Uploads {
         if news.is_refused && news.cids.is_empty() {
             self.holds.table.end(&[news.hold], Release::Unwanted).await?;
         } else if news.hold != 0 {
-            self.holds.set_pinned(news.hold, news.index).await?;
+            let is_awaited = news.is_refused || !news.upload.is_empty();
+            let delay = if is_awaited { Duration::ZERO } else { PIN_TIME };
+            self.holds.set_pinned(news.hold, news.index, delay).await?;
         }
         self.retry(news.cids).await;
         Ok(self.end(&news.upload).await?)

@@ -193,12 +193,22 @@ impl Database {
         syncing.sync(Instant::now(), &self.writer).await
     }
 
-    /// The same for work that no upload waits for. On a slow disk, it waits so that more callers share a sync.
-    pub async fn sync_soon(&self) -> sqlx::Result<()> {
+    /// The same for work that no upload waits for. It leaves the sync to others for the time `delay`. See also
+    /// [`Syncing::let_uploads_pass`].
+    pub async fn sync_soon(&self, delay: Duration) -> sqlx::Result<()> {
         let Some(syncing) = &self.syncing else { return Ok(()) };
         let since = Instant::now();
-        syncing.rest().await;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        syncing.let_uploads_pass().await;
         syncing.sync(since, &self.writer).await
+    }
+
+    pub fn count_uploads(&self, uploads: usize) {
+        if let Some(syncing) = &self.syncing {
+            syncing.count_uploads(uploads);
+        }
     }
 
     /// Creates or enlarges the reserve. It takes at most half of the free space.

@@ -14,15 +14,25 @@ use tokio::task::spawn_blocking;
 
 use crate::files::present;
 
-/// Work that can wait leaves the disk alone for this many times as long as the last sync took, within these limits.
-const REST_FACTOR: u32 = 4;
-const MIN_REST: Duration = Duration::from_millis(8);
-const MAX_REST: Duration = Duration::from_millis(200);
+/// A disk is slow if a sync takes this long.
+const SLOW_SYNC: Duration = Duration::from_millis(2);
+/// On a slow disk, work that can wait lets up to this many small uploads pass, as long as each follows within this many
+/// times the duration of a sync.
+const PASSING_UPLOADS: usize = 8;
+const GAP_FACTOR: u32 = 4;
+const MAX_GAP: Duration = Duration::from_millis(100);
 
 pub struct Syncing {
     wal: PathBuf,
     turn: Arc<tokio::sync::Mutex<Turn>>,
-    rest_until: Mutex<Instant>,
+    since_last: Mutex<SinceLast>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct SinceLast {
+    /// The duration of the last sync.
+    took: Duration,
+    uploads: usize,
 }
 
 #[derive(Default)]
@@ -37,7 +47,7 @@ struct Turn {
 
 impl Syncing {
     pub fn new(wal: PathBuf) -> Syncing {
-        Syncing { wal, turn: Arc::default(), rest_until: Mutex::new(Instant::now()) }
+        Syncing { wal, turn: Arc::default(), since_last: Mutex::default() }
     }
 
     /// Returns when all commits before `since` are on disk. Callers share a sync. They must not hold the connection of
@@ -60,19 +70,25 @@ impl Syncing {
             io::Result::Ok(took)
         });
         let took = syncing.await.map_err(io::Error::from)??;
-
-        let rest = (took * REST_FACTOR).min(MAX_REST);
-        if rest >= MIN_REST {
-            *self.rest_until.lock() = Instant::now() + rest;
-        }
+        *self.since_last.lock() = SinceLast { took, uploads: 0 };
         Ok(())
     }
 
-    /// Waits until a slow disk has had time for other work.
-    pub async fn rest(&self) {
-        let until = *self.rest_until.lock();
-        if until > Instant::now() {
-            tokio::time::sleep(until.saturating_duration_since(Instant::now())).await;
+    /// Records that small uploads have been acknowledged without a sync of the index.
+    pub fn count_uploads(&self, uploads: usize) {
+        self.since_last.lock().uploads += uploads;
+    }
+
+    /// Waits while small uploads keep a slow disk busy, so that their pins share a sync.
+    pub async fn let_uploads_pass(&self) {
+        let mut seen = 0;
+        loop {
+            let SinceLast { took, uploads } = *self.since_last.lock();
+            if took < SLOW_SYNC || uploads <= seen || uploads >= PASSING_UPLOADS {
+                return;
+            }
+            seen = uploads;
+            tokio::time::sleep((took * GAP_FACTOR).min(MAX_GAP)).await;
         }
     }
 
@@ -97,4 +113,30 @@ fn sync_file(path: &Path, open: Option<File>) -> io::Result<(Option<File>, Durat
     let began = Instant::now();
     file.sync_data()?;
     Ok((Some(file), began.elapsed()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sync_waits_only_on_a_slow_disk_and_only_for_a_few_uploads() {
+        let waited_ms = async |took_ms: u64, further_uploads: usize| {
+            let syncing = Syncing::new(PathBuf::new());
+            *syncing.since_last.lock() = SinceLast { took: Duration::from_millis(took_ms), uploads: 1 };
+            let uploading = async {
+                for _ in 0..further_uploads {
+                    tokio::time::sleep(Duration::from_millis(27)).await;
+                    syncing.count_uploads(1);
+                }
+            };
+            let waiting = async {
+                let began = tokio::time::Instant::now();
+                syncing.let_uploads_pass().await;
+                began.elapsed().as_millis()
+            };
+            tokio::join!(waiting, uploading).0
+        };
+        assert_eq!([waited_ms(1, 100).await, waited_ms(10, 0).await, waited_ms(10, 100).await], [0, 40, 200]);
+    }
 }

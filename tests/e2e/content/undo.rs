@@ -96,17 +96,39 @@ async fn a_purge_is_not_repeated_after_a_restart() {
     assert_eq!(cat(&cluster, 0, &again).await, Some(stored::file(&[1, 2])));
 }
 
+/// A power cut can make a peer forget that an upload has got its pin.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hold_from_before_a_restart_does_not_keep_purged_content_for_an_hour() {
+    let cluster = TestCluster::start(1).await;
+    let cid = upload(&cluster, 0, "", &[1, 2]).await;
+    settled(&cluster, 0, &cid, 1).await;
+    let restore_hold = "UPDATE nodes SET refs = refs + 1 WHERE id = (SELECT child FROM links WHERE parent = -1);
+        INSERT INTO links SELECT -(1 << 40), child FROM links WHERE parent = -1;
+        INSERT INTO holds SELECT 1 << 40, 1, value - 400, 0, 0, '', 0, 0, cid FROM meta, pins WHERE key = 'clock'";
+    assert_eq!(change_store(cluster.peer(0), restore_hold.to_owned()).await, 3);
+
+    cluster.ctl_prints(0, &["pin", "rm", "--purge", &cid]).await;
+
+    eventually("the end of the content", || async { stored::intact(cluster.peer(0), &[1, 2]).is_empty() }).await;
+}
+
 /// Advances the running time of a peer's block store, by which its garbage ages.
 async fn let_time_pass(peer: &Peer, time: Duration) {
+    let later = format!("UPDATE meta SET value = value + {} WHERE key = 'clock'", time.as_secs());
+    assert_eq!(change_store(peer, later).await, 1);
+}
+
+/// Runs statements while the connector is stopped, and returns the number of changed rows.
+async fn change_store(peer: &Peer, statements: String) -> u64 {
     let connector = peer.service(ServiceKind::Connector).unwrap();
     connector.stop().await;
     let options = sqlx::sqlite::SqliteConnectOptions::new().filename(peer.folder.join("ipfs/store.db"));
     let mut database = sqlx::ConnectOptions::connect(&options).await.unwrap();
-    let later = sqlx::query("UPDATE meta SET value = value + ? WHERE key = 'clock'").bind(time.as_secs() as i64);
-    assert_eq!(later.execute(&mut database).await.unwrap().rows_affected(), 1);
+    let changed = sqlx::raw_sql(sqlx::AssertSqlSafe(statements)).execute(&mut database).await.unwrap();
     sqlx::Connection::close(database).await.unwrap();
     connector.resume().await;
     peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    changed.rows_affected()
 }
 
 /// The retention is long enough for the undo, and short enough to see collections run.

@@ -41,7 +41,9 @@ pub(super) async fn write(shared: &Arc<Shared>, batch: &mut Vec<Group>) -> sqlx:
     let can_replay = replaced.is_empty() && !shared.database.is_nearly_full() && shared.adoption.lock().is_none();
     let replayable = holds_for_replay(batch, &keys).filter(|_| can_replay);
     let needs_sync = replayable.is_none();
-    let appended = placing.append(new, replayable.unwrap_or_default()).await?;
+    let new_holds = replayable.unwrap_or_default();
+    shared.database.count_uploads(new_holds.len());
+    let appended = placing.append(new, new_holds).await?;
     let places: HashMap<&Key, (Place, u64)> = keys.iter().zip(appended.records.iter().copied()).collect();
 
     let mut writing = shared.begin().await?;
@@ -119,10 +121,12 @@ fn describe_blocks(
             row.is_damaged = false;
             row.checked_at = time;
             row.checksum = Some(arrival.checksum).filter(|_| !arrival.is_small());
-            if let Origin::Adopted(since) = origin
-                && row.holds == 0
-            {
-                row.released_at = row.released_at.max(*since);
+            match origin {
+                _ if row.holds > 0 => {}
+                Origin::Adopted(since) => row.released_at = row.released_at.max(*since),
+                // The hold undoes this for the blocks that the root leads to.
+                Origin::Finished { .. } => row.is_removed = true,
+                Origin::Upload(_) | Origin::Fetched(_) | Origin::Disk | Origin::Vouched(_) => {}
             }
         });
     }

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pinfold_base::ids::cid_from_bytes;
 use pinfold_base::{Cid, PinMode};
@@ -144,7 +145,7 @@ impl Store {
         let is_covered = answered.await.map_err(|_| closed())??;
         // Nobody is told of an unfinished pin, and its owner starts it again after a power cut.
         if is_covered || matches!(step, Step::Removed) {
-            self.shared.run("write pins", self.shared.database.sync_soon()).await?;
+            self.shared.run("write pins", self.shared.database.sync_soon(Duration::ZERO)).await?;
         }
         Ok(is_covered)
     }

@@ -9,6 +9,7 @@ mod unfinished;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use pinfold_base::{Cid, PinMode};
 use serde_json::json;
@@ -139,13 +140,13 @@ impl Store {
         self.change_holds(vec![Change::Update(holds)]).await
     }
 
-    /// Moves a hold from [`Stage::Waiting`] to [`Stage::Pinned`], with this number. This needs no sync, because after a
-    /// power cut the hold would only last longer.
-    pub async fn set_pinned(&self, id: u64, number: u64) -> Result<()> {
+    /// Moves a hold from [`Stage::Waiting`] to [`Stage::Pinned`], with this number. It waits for up to `delay`, because
+    /// the pin will need a sync anyway.
+    pub async fn set_pinned(&self, id: u64, number: u64, delay: Duration) -> Result<()> {
         let update = sqlx::query("UPDATE holds SET stage = 2, number = ? WHERE id = ? AND stage = 1");
         let update = update.bind(number.cast_signed()).bind(id.cast_signed());
         self.shared.run("record an upload", update.execute(&self.shared.database.writer)).await?;
-        Ok(())
+        self.shared.run("record an upload", self.shared.database.sync_soon(delay)).await
     }
 
     /// The blocks of these holds become garbage, unless something else needs them. A hold that may have a record stays

@@ -46,3 +46,15 @@ async fn an_upload_remembers_its_reservation() {
     let expected = UnfinishedUpload { key: b"new".to_vec(), reservation: u64::MAX, is_recent: true };
     assert_eq!(store.unused_uploads(), [expected]);
 }
+
+#[tokio::test]
+async fn strangers_get_no_block_of_a_small_upload_that_its_root_does_not_lead_to() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let (blocks, stray) = (tree(0, 1), leaf(9, 100));
+    store.put_finished([&blocks[..], std::slice::from_ref(&stray)].concat(), blocks[0].cid()).await.unwrap();
+
+    let served = store.get_run(&[*blocks[1].cid(), *stray.cid()], crate::store::Reader::Stranger).await.unwrap();
+
+    assert_eq!(served, [Some(blocks[1].clone()), None]);
+}
