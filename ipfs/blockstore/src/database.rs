@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pinfold_base::disk::Disk;
 use pinfold_base::files::sync_folder;
@@ -11,6 +11,7 @@ use pinfold_base::shutdown::Shutdown;
 use pinfold_sqlite::{Durability, SchemaError};
 use sqlx::sqlite::SqliteAutoVacuum;
 use sqlx::{Sqlite, SqliteConnection, SqlitePool, Transaction};
+use tokio::time::Instant;
 
 use crate::clock::{now, unix_seconds};
 use crate::files::{is_unreadable, present};
@@ -201,7 +202,7 @@ impl Database {
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        syncing.let_uploads_pass().await;
+        syncing.let_uploads_pass(since).await;
         syncing.sync(since, &self.writer).await
     }
 

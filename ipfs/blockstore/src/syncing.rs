@@ -6,11 +6,12 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use sqlx::SqlitePool;
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep_until};
 
 use crate::files::present;
 
@@ -25,14 +26,17 @@ const MAX_GAP: Duration = Duration::from_millis(100);
 pub struct Syncing {
     wal: PathBuf,
     turn: Arc<tokio::sync::Mutex<Turn>>,
-    since_last: Mutex<SinceLast>,
+    pace: Mutex<Pace>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct SinceLast {
-    /// The duration of the last sync.
+struct Pace {
+    /// When the last successful sync began, and how long it took.
+    began: Option<Instant>,
     took: Duration,
+    /// Number of small uploads since then, and when the last one was stored.
     uploads: usize,
+    uploaded_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -47,7 +51,7 @@ struct Turn {
 
 impl Syncing {
     pub fn new(wal: PathBuf) -> Syncing {
-        Syncing { wal, turn: Arc::default(), since_last: Mutex::default() }
+        Syncing { wal, turn: Arc::default(), pace: Mutex::default() }
     }
 
     /// Returns when all commits before `since` are on disk. Callers share a sync. They must not hold the connection of
@@ -70,25 +74,29 @@ impl Syncing {
             io::Result::Ok(took)
         });
         let took = syncing.await.map_err(io::Error::from)??;
-        *self.since_last.lock() = SinceLast { took, uploads: 0 };
+        let mut pace = self.pace.lock();
+        *pace = Pace { began: Some(began), took, uploads: 0, ..*pace };
         Ok(())
     }
 
-    /// Records that small uploads have been acknowledged without a sync of the index.
+    /// Records that small uploads have been stored without a sync of the index.
     pub fn count_uploads(&self, uploads: usize) {
-        self.since_last.lock().uploads += uploads;
+        if uploads > 0 {
+            let mut pace = self.pace.lock();
+            pace.uploads += uploads;
+            pace.uploaded_at = Some(Instant::now());
+        }
     }
 
-    /// Waits while small uploads keep a slow disk busy, so that their pins share a sync.
-    pub async fn let_uploads_pass(&self) {
-        let mut seen = 0;
+    /// Waits while small uploads keep a slow disk busy, so that the commits before `since` share a sync with their pins.
+    pub async fn let_uploads_pass(&self, since: Instant) {
         loop {
-            let SinceLast { took, uploads } = *self.since_last.lock();
-            if took < SLOW_SYNC || uploads <= seen || uploads >= PASSING_UPLOADS {
+            let Pace { began, took, uploads, uploaded_at } = *self.pace.lock();
+            let until = uploaded_at.map_or(since, |time| time + (took * GAP_FACTOR).min(MAX_GAP));
+            if took < SLOW_SYNC || uploads >= PASSING_UPLOADS || began > Some(since) || until <= Instant::now() {
                 return;
             }
-            seen = uploads;
-            tokio::time::sleep((took * GAP_FACTOR).min(MAX_GAP)).await;
+            sleep_until(until).await;
         }
     }
 
@@ -110,7 +118,7 @@ fn sync_file(path: &Path, open: Option<File>) -> io::Result<(Option<File>, Durat
         Some(file) if file.metadata()?.ino() == named.ino() => file,
         Some(_) | None => File::options().write(true).open(path)?,
     };
-    let began = Instant::now();
+    let began = std::time::Instant::now();
     file.sync_data()?;
     Ok((Some(file), began.elapsed()))
 }
@@ -123,7 +131,8 @@ mod tests {
     async fn a_sync_waits_only_on_a_slow_disk_and_only_for_a_few_uploads() {
         let waited_ms = async |took_ms: u64, further_uploads: usize| {
             let syncing = Syncing::new(PathBuf::new());
-            *syncing.since_last.lock() = SinceLast { took: Duration::from_millis(took_ms), uploads: 1 };
+            syncing.pace.lock().took = Duration::from_millis(took_ms);
+            syncing.count_uploads(1);
             let uploading = async {
                 for _ in 0..further_uploads {
                     tokio::time::sleep(Duration::from_millis(27)).await;
@@ -131,12 +140,12 @@ mod tests {
                 }
             };
             let waiting = async {
-                let began = tokio::time::Instant::now();
-                syncing.let_uploads_pass().await;
+                let began = Instant::now();
+                syncing.let_uploads_pass(began).await;
                 began.elapsed().as_millis()
             };
             tokio::join!(waiting, uploading).0
         };
-        assert_eq!([waited_ms(1, 100).await, waited_ms(10, 0).await, waited_ms(10, 100).await], [0, 40, 200]);
+        assert_eq!([waited_ms(1, 100).await, waited_ms(10, 0).await, waited_ms(10, 100).await], [0, 40, 202]);
     }
 }

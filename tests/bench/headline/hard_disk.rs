@@ -17,6 +17,8 @@ const FILE_BYTES: usize = 128 * MIB;
 /// Number of files that are uploaded at the same time, and then read one by one.
 const CONCURRENT_FILES: usize = 4;
 const SMALL_UPLOADS: u32 = 50;
+/// Until the WAL of the Raft log has its full size, each upload costs two more seeks.
+const EARLIER_UPLOADS: u32 = 400;
 const SEEKS_GOAL: f64 = 3.0;
 
 pub async fn run(table: &mut Table<'_>, folder: &Path) -> Result<(), BenchError> {
@@ -125,8 +127,8 @@ async fn copy(disk: &HardDisk, outside: &Path) -> Result<Costs, BenchError> {
 async fn seeks_of_small_uploads(disk: &HardDisk) -> Result<f64, BenchError> {
     let node = Node::Embedded(start(&disk.folder.join("small"), 1).await?.0);
     let client = Client::new(&node.rpc()?);
-    let upload_many = async || {
-        for _ in 0..SMALL_UPLOADS {
+    let upload_many = async |count: u32| {
+        for _ in 0..count {
             let data = content::bytes(rand::random(), 4096);
             let reply = client.send(&Request::line("POST /api/v0/add").multipart(&[Part::file("f", &data)])).await?;
             if !reply.text().contains("\"Hash\"") {
@@ -135,9 +137,8 @@ async fn seeks_of_small_uploads(disk: &HardDisk) -> Result<f64, BenchError> {
         }
         Ok(())
     };
-    // The first uploads make the logs grow.
-    upload_many().await?;
-    let ((), costs) = disk.costs_of(upload_many()).await?;
+    upload_many(EARLIER_UPLOADS).await?;
+    let ((), costs) = disk.costs_of(upload_many(SMALL_UPLOADS)).await?;
     node.stop().await;
     Ok(costs.seeks as f64 / f64::from(SMALL_UPLOADS))
 }

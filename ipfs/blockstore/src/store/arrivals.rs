@@ -84,6 +84,10 @@ impl Arrival {
 }
 
 impl Group {
+    pub fn bytes(&self) -> usize {
+        self.arrivals.iter().map(|arrival| arrival.data.len()).sum()
+    }
+
     pub fn end(self, outcome: Result<()>) {
         drop(self.origin);
         let _ = self.answer.send(outcome);

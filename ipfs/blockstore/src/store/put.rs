@@ -1,7 +1,7 @@
 //! Queues blocks. Callers prepare their blocks in parallel, and one task stores what has queued up in
 //! [batches](super::batches). A few blocks pass many.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use ipfs_unixfs::Verified;
@@ -22,9 +22,11 @@ const QUICK_BYTES: usize = 16 * 1024;
 /// Approximate limits of one transaction. Blocks and links count as rows. Every other change waits until it has ended.
 const BATCH_BYTES: usize = 16 * 1024 * 1024;
 const BATCH_ROWS: usize = 2048;
-/// Approximate maximum number of rows in a group, and the number up to which it passes larger ones.
+/// Approximate maximum number of rows in a group.
 const GROUP_ROWS: usize = 512;
+/// Limits up to which a group passes larger ones.
 const FEW_ROWS: usize = 16;
+const FEW_BYTES: usize = 128 * 1024;
 
 /// Queued blocks. They are stored even if this is dropped.
 pub struct Enqueued(oneshot::Receiver<Result<()>>);
@@ -147,25 +149,38 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Gro
     }
 }
 
-/// Takes the oldest group, then those with few rows, and then the others in their order. The groups of each
-/// upload or pin become neighbours.
+/// Takes the oldest group, then the small ones, and then the others of one upload or pin after the other. These become
+/// neighbours on the disk.
 fn next_batch(waiting: &mut VecDeque<Group>) -> Vec<Group> {
-    let mut batch = Vec::new();
+    let mut positions: Vec<usize> = (0..waiting.len()).collect();
+    let mut oldest_of_source = HashMap::new();
+    for (position, group) in waiting.iter().enumerate() {
+        oldest_of_source.entry(group.origin.source()).or_insert(position);
+    }
+    positions.sort_by_cached_key(|at| {
+        if is_small(&waiting[*at]) { 0 } else { oldest_of_source[&waiting[*at].origin.source()] + 1 }
+    });
+
+    let mut is_taken = vec![false; waiting.len()];
     let mut rows = 0;
     let mut bytes = 0;
-    let mut next = waiting.pop_front();
-    // The groups before this position have many rows.
-    let mut searched = 0;
-    while let Some(group) = next {
-        rows += group.rows;
-        bytes += group.arrivals.iter().map(|arrival| arrival.data.len()).sum::<usize>();
-        batch.push(group);
+    for position in [0].into_iter().chain(positions.into_iter().filter(|position| *position > 0)) {
+        is_taken[position] = true;
+        rows += waiting[position].rows;
+        bytes += waiting[position].bytes();
         if rows >= BATCH_ROWS || bytes >= BATCH_BYTES {
             break;
         }
-        searched += waiting.iter().skip(searched).take_while(|group| group.rows > FEW_ROWS).count();
-        next = waiting.remove(searched).or_else(|| waiting.pop_front());
+    }
+
+    let mut batch = Vec::new();
+    for (group, is_taken) in std::mem::take(waiting).into_iter().zip(is_taken) {
+        if is_taken { batch.push(group) } else { waiting.push_back(group) }
     }
     batch.sort_by(|one, other| one.origin.source().cmp(&other.origin.source()));
     batch
+}
+
+fn is_small(group: &Group) -> bool {
+    group.rows <= FEW_ROWS && (group.bytes() <= FEW_BYTES || matches!(group.origin, Origin::Finished { .. }))
 }
