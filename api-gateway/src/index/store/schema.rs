@@ -99,6 +99,7 @@ CREATE TABLE lists (
     cid BLOB NOT NULL,
     revision INTEGER NOT NULL,
     time INTEGER,
+    queued INTEGER NOT NULL,
     v BLOB NOT NULL,
     PRIMARY KEY (source, cid)
 ) STRICT, WITHOUT ROWID;

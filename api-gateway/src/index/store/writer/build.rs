@@ -10,14 +10,12 @@
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
-use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::pace::Pace;
 use pinfold_common::program::workers::{Run, Worker};
-use pinfold_proto::types::PinInfo;
 use tokio::time::timeout;
 
 use super::lists::{Entry, Lists};
-use super::patience::{Backlog, Patience, time_to_wait};
+use super::patience::{Backlog, MANY_STATUSES, Patience, time_to_wait};
 use super::{CHUNK, MAX_UPDATES, Rows, WRITING, Writer, record_position};
 use crate::index::entry;
 use crate::index::store::{Contact, Failure, Positions, Request, Stage, Update, decode, schema};
@@ -76,9 +74,11 @@ impl Writer {
             let mut callers = Vec::with_capacity(group.len());
             for Request { update, done } in group.drain(..) {
                 record_position(&update, &mut positions, &mut left);
-                count_queued(&update, &mut backlog);
                 lists.add(update).await?;
                 callers.push(done);
+            }
+            if backlog.needs_count(Instant::now()) {
+                backlog.record_count(lists.count_queued(MANY_STATUSES).await?, Instant::now());
             }
             self.publish_positions(positions, &left);
             self.shared.stage.send_replace(Stage::Building { pins: lists.received(), written: None });
@@ -135,26 +135,5 @@ impl Writer {
         self.execute("BEGIN IMMEDIATE").await?;
         self.write_rows(rows).await?;
         self.execute("COMMIT").await
-    }
-}
-
-fn count_queued(update: &Update, backlog: &mut Backlog) {
-    let count = |infos: &[PinInfo], statuses: &[TrackerStatus]| {
-        infos.iter().filter(|info| statuses.contains(&TrackerStatus::from_proto(info.status))).count()
-    };
-    let queued = &[TrackerStatus::PinQueued];
-    match update {
-        Update::AllStatuses { peer, infos, range, .. } => {
-            if range.after.is_empty() {
-                backlog.forget_queue(peer);
-            }
-            backlog.change_queue(peer, count(infos, queued), 0);
-        }
-        Update::Statuses { peer, infos, .. } => {
-            let finished = count(infos, &[TrackerStatus::Pinned, TrackerStatus::PinError]);
-            backlog.change_queue(peer, count(infos, queued), finished);
-        }
-        Update::PeerLeft { peer } => backlog.forget_queue(peer),
-        Update::Pinset { .. } | Update::WholePinset { .. } | Update::Damaged(_) => {}
     }
 }

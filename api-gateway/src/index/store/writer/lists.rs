@@ -3,6 +3,7 @@
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::{Pin, PinInfo};
 use pinfold_sqlite::lists::pieces;
@@ -35,20 +36,22 @@ struct Row {
     cid: CidBytes,
     revision: u64,
     time: Option<i64>,
+    is_queued: bool,
     value: Vec<u8>,
 }
 
 impl From<Pin> for Row {
     fn from(pin: Pin) -> Row {
         let time = pin.timestamp.map(|time| time.seconds);
-        Row { revision: pin.revision, time, value: pin.encode_to_vec(), cid: pin.cid.into() }
+        Row { revision: pin.revision, time, is_queued: false, value: pin.encode_to_vec(), cid: pin.cid.into() }
     }
 }
 
 impl From<PinInfo> for Row {
     fn from(mut info: PinInfo) -> Row {
         let cid = std::mem::take(&mut info.cid);
-        Row { cid: cid.into(), revision: 0, time: None, value: info.encode_to_vec() }
+        let is_queued = TrackerStatus::from_proto(info.status) == TrackerStatus::PinQueued;
+        Row { cid: cid.into(), revision: 0, time: None, is_queued, value: info.encode_to_vec() }
     }
 }
 
@@ -66,6 +69,14 @@ impl Lists {
         let query = sqlx::query("SELECT count(*) FROM lists WHERE source = ?").bind(PINSET);
         let row = query.fetch_one(&mut self.connection).await.map_err(Failure::of(COLLECTING))?;
         Ok(row.get::<i64, _>(0) as u64)
+    }
+
+    /// Counts the statuses that say that a peer has still to pin something, up to `limit`.
+    pub async fn count_queued(&mut self, limit: usize) -> Result<usize, Failure> {
+        let sql = "SELECT count(*) FROM (SELECT 1 FROM lists WHERE source > ? AND queued LIMIT +?)";
+        let query = sqlx::query(sql).bind(PINSET).bind(limit as i64);
+        let row = query.fetch_one(&mut self.connection).await.map_err(Failure::of(COLLECTING))?;
+        Ok(row.get::<i64, _>(0) as usize)
     }
 
     pub async fn add(&mut self, update: Update) -> Result<(), Failure> {
@@ -119,12 +130,14 @@ impl Lists {
     /// Adds rows, or replaces those of the same CIDs. Ignores pins that are older than the stored ones.
     async fn insert(&mut self, source: i64, rows: Vec<Row>) -> Result<(), Failure> {
         const TAIL: &str = " ON CONFLICT (source, cid) DO UPDATE \
-            SET revision = excluded.revision, time = excluded.time, v = excluded.v WHERE excluded.revision >= revision";
+            SET revision = excluded.revision, time = excluded.time, queued = excluded.queued, v = excluded.v \
+            WHERE excluded.revision >= revision";
         for (_, piece) in pieces(&rows) {
-            let sql = statement("INSERT INTO lists VALUES ", "(?,?,?,?,?)", TAIL, piece.len());
+            let sql = statement("INSERT INTO lists VALUES ", "(?,?,?,?,?,?)", TAIL, piece.len());
             let query = piece.iter().fold(sqlx::query(sql), |query, row| {
-                let Row { cid, revision, time, value } = row;
-                query.bind(source).bind(cid.as_slice()).bind(*revision as i64).bind(*time).bind(value.as_slice())
+                let Row { cid, revision, time, is_queued, value } = row;
+                let query = query.bind(source).bind(cid.as_slice()).bind(*revision as i64);
+                query.bind(*time).bind(*is_queued).bind(value.as_slice())
             });
             query.execute(&mut self.connection).await.map_err(Failure::of(COLLECTING))?;
         }

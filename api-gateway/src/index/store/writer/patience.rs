@@ -2,10 +2,7 @@
 //!
 //! Data that is missing when the index is written can be added later, but this takes much longer.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
-
-use pinfold_proto::ids::PeerBytes;
 
 use crate::index::store::{Contact, FEW_PINS, Progress};
 
@@ -20,7 +17,7 @@ const MAX_WAIT: Duration = Duration::from_secs(15 * 60);
 /// Time over which the rate of changes is measured.
 const WINDOW: Duration = Duration::from_secs(3);
 /// Minimum number of statuses in a window that counts as a backlog. A finished index keeps up with fewer.
-const MANY_STATUSES: usize = 1_000;
+pub const MANY_STATUSES: usize = 1_000;
 /// A change of the pinset causes fewer statuses than this on each peer.
 const STATUSES_PER_CHANGE: usize = 5;
 
@@ -50,8 +47,8 @@ pub struct Backlog {
     window_began: Option<Instant>,
     current: Window,
     previous: Window,
-    /// About how many pins each peer has still to pin.
-    queued: HashMap<PeerBytes, usize>,
+    /// How many pins the peers had still to pin, and when they were counted.
+    queued: Option<(usize, Instant)>,
     /// When the peers last worked quickly.
     busy_at: Option<Instant>,
 }
@@ -75,14 +72,14 @@ impl Backlog {
         self.current.changes += changes;
     }
 
-    /// A peer has begun to send all its statuses again.
-    pub fn forget_queue(&mut self, peer: &PeerBytes) {
-        self.queued.remove(peer);
+    /// Whether the queued pins must be counted again. That reads all statuses, so it is done only during a pause.
+    pub fn needs_count(&self, now: Instant) -> bool {
+        let is_paused = self.busy_at.is_some_and(|busy_at| (WINDOW..MAX_SILENCE).contains(&(now - busy_at)));
+        is_paused && self.queued.is_none_or(|(_, counted_at)| now - counted_at >= WINDOW)
     }
 
-    pub fn change_queue(&mut self, peer: &PeerBytes, added: usize, finished: usize) {
-        let queued = self.queued.entry(peer.clone()).or_default();
-        *queued = (*queued + added).saturating_sub(finished);
+    pub fn record_count(&mut self, queued: usize, now: Instant) {
+        self.queued = Some((queued, now));
     }
 
     /// Statuses that users cause do not count, because they may never end. An overloaded peer may pause, so a backlog
@@ -91,9 +88,10 @@ impl Backlog {
         let is_busy = |window: &Window| window.statuses >= MANY_STATUSES + window.changes * peers * STATUSES_PER_CHANGE;
         if is_busy(&self.current) || is_busy(&self.previous) {
             self.busy_at = Some(now);
+            self.queued = None;
             return true;
         }
-        let has_queue = self.queued.values().sum::<usize>() >= MANY_STATUSES;
+        let has_queue = self.queued.is_none_or(|(queued, _)| queued >= MANY_STATUSES);
         has_queue && self.busy_at.is_some_and(|busy_at| now - busy_at < MAX_SILENCE)
     }
 }
@@ -175,26 +173,28 @@ mod tests {
         };
         assert!(after(0, 30_000, 10));
         assert!(after(1, 0, 0), "the window has just begun");
-        assert!(!after(2, 100, 0));
-        assert!(!after(3, 30_000, 5_000));
+        assert!(!after(30, 100, 0));
+        assert!(!after(31, 30_000, 5_000));
     }
 
     #[test]
     fn a_backlog_outlasts_a_pause_only_while_many_pins_are_queued() {
-        let (start, peer) = (Instant::now(), PeerBytes::from(vec![1]));
-        let exists_after = |seconds: u64, finished: usize| {
+        let start = Instant::now();
+        let exists_after = |seconds: u64, queued: usize| {
             let mut backlog = Backlog::default();
-            backlog.change_queue(&peer, 100_000, finished);
             let mut exists = false;
             for second in 0..=seconds {
                 let now = start + Duration::from_secs(second);
                 backlog.record(if second == 0 { 100_000 } else { 0 }, 0, now);
+                if backlog.needs_count(now) {
+                    backlog.record_count(queued, now);
+                }
                 exists = backlog.exists(1, now);
             }
             exists
         };
         assert!(exists_after(20, 30_000));
-        assert!(!exists_after(20, 99_900));
+        assert!(!exists_after(20, 100));
         assert!(!exists_after(80, 30_000), "the pins may wait for content for ever");
     }
 }
