@@ -18,7 +18,7 @@ const FILE_BYTES: usize = 128 * MIB;
 const CONCURRENT_FILES: usize = 4;
 const SMALL_UPLOADS: u32 = 50;
 /// Until the WAL of the Raft log has its full size, each upload costs two more seeks.
-const EARLIER_UPLOADS: u32 = 400;
+const EARLIER_UPLOADS: u32 = 1000;
 const SEEKS_GOAL: f64 = 3.0;
 
 pub async fn run(table: &mut Table<'_>, folder: &Path) -> Result<(), BenchError> {
