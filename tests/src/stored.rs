@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use ctl::local::peer::Peer;
 use ipfs_blockstore::MAX_SMALL_BYTES;
-use ipfs_blockstore::packs::{Packs, Place};
+use ipfs_blockstore::packs::{self, Place};
 
 use crate::content;
 
@@ -136,15 +136,25 @@ fn large_blocks(folder: &Path) -> Vec<Location> {
     let paths = ["ipfs/blocks", "kubo/blocks"].into_iter().flat_map(|blocks| files_below(&folder.join(blocks)));
     let of_file = |path: PathBuf| Some(Location { size: path.metadata().ok()?.len(), path, offset: None });
     let mut blocks: Vec<Location> = paths.filter_map(of_file).collect();
-    let Ok(packs) = Packs::open(&folder.join("ipfs")) else { return blocks };
-    for id in packs.ids() {
-        let (Some(path), Ok(Some(pack))) = (packs.path(id), packs.for_reading(id)) else { continue };
+    blocks.extend(blocks_in_packs(&folder.join("ipfs")));
+    blocks.retain(|block| block.size > MAX_SMALL_BYTES as u64);
+    blocks
+}
+
+/// Whether the folder of one disk has this piece.
+pub fn is_on_disk(disk: &Path, piece: u64) -> bool {
+    let wanted = Some(file(&[piece]));
+    blocks_in_packs(disk).iter().any(|block| block.size == PIECE_BYTES as u64 && block.read() == wanted)
+}
+
+fn blocks_in_packs(disk: &Path) -> Vec<Location> {
+    let mut blocks = Vec::new();
+    for (path, pack) in packs::open_all(disk).unwrap_or_default() {
         for entry in pack.scan(0..Place::MAX_OFFSET).unwrap_or_default().blocks {
             let size = u64::from(entry.header.data_bytes);
             blocks.push(Location { path: path.clone(), offset: Some(entry.end() - size), size });
         }
     }
-    blocks.retain(|block| block.size > MAX_SMALL_BYTES as u64);
     blocks
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use cid::multibase::Base;
 use ipfs_blockstore::key::Key;
-use ipfs_blockstore::packs::{Packs, Place};
+use ipfs_blockstore::packs::{self, Place};
 use ipfs_connector::node::{Block, IpfsNode, PinAdd, PinState, RepoStat};
 use ipfs_node::EmbeddedNode;
 use pinfold_common::model::pin::PinMode;
@@ -26,11 +26,10 @@ pub fn file_of(folder: &TempDir, block: &Block) -> PathBuf {
 
 /// The pack with the data of a block, and the offset of the data.
 pub fn pack_of(folder: &TempDir, block: &Block) -> (PathBuf, u64) {
-    let packs = Packs::open(&folder.path().join("ipfs")).unwrap();
-    for id in packs.ids().into_iter().rev() {
-        let entries = packs.for_reading(id).unwrap().unwrap().scan(0..Place::MAX_OFFSET).unwrap().blocks;
+    for (path, pack) in packs::open_all(&folder.path().join("ipfs")).unwrap().into_iter().rev() {
+        let entries = pack.scan(0..Place::MAX_OFFSET).unwrap().blocks;
         if let Some(entry) = entries.iter().rfind(|entry| entry.header.key == Key::of(&block.cid)) {
-            return (packs.path(id).unwrap(), entry.end() - block.data.len() as u64);
+            return (path, entry.end() - block.data.len() as u64);
         }
     }
     panic!("no pack has {}", block.cid);
@@ -180,11 +179,8 @@ async fn a_killed_node_loses_no_acknowledged_block() {
     }
     scrub(&node).await;
     node.store().erase_removed().await.unwrap();
-    let packs = Packs::open(&folder.path().join("ipfs")).unwrap();
-    let records = packs
-        .ids()
-        .into_iter()
-        .flat_map(|id| packs.for_reading(id).unwrap().unwrap().scan(0..Place::MAX_OFFSET).unwrap().blocks);
+    let packs = packs::open_all(&folder.path().join("ipfs")).unwrap();
+    let records = packs.iter().flat_map(|(_, pack)| pack.scan(0..Place::MAX_OFFSET).unwrap().blocks);
     let sizes: Vec<u64> = records.map(|entry| entry.header.data_bytes.into()).collect();
     let stat = node.repo_stat().await.unwrap();
     assert_eq!((stat.blocks, stat.size_bytes), (Some(sizes.len() as u64), sizes.iter().sum()));

@@ -1,7 +1,7 @@
 //! The database of the store. There is one connection for writing, whose commits are not synced.
 
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,20 +18,15 @@ use crate::files::{is_unreadable, present};
 use crate::salvage::PAGE_BYTES;
 use crate::schema::{self, SCHEMA};
 use crate::syncing::Syncing;
-use crate::{Result, StoreError};
+use crate::{Result, StoreError, reserve};
 
-const FILE: &str = "store.db";
+pub const FILE: &str = "store.db";
 /// The existence of this file makes the next start replace the database.
 const IS_DAMAGED: &str = "store.db.is-damaged";
 /// Beginning of the names of replaced databases.
 pub const DAMAGED_PREFIX: &str = "damaged-";
-/// A file that only takes up space. It is deleted when the disk is full, because removing blocks needs space too.
-const RESERVE: &str = "reserve";
-const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
-/// On a disk with less free space, the WAL is kept so small that it fits into the reserve. Normally, it grows to 16 MB.
-const NEARLY_FULL_BYTES: u64 = 64 * 1024 * 1024;
-/// Otherwise, only an unusual transaction makes the WAL shrink again. Overwriting it costs a hard disk fewer seeks than
-/// letting it grow.
+/// Unless the disk is nearly full, only an unusual transaction makes the WAL shrink. Overwriting it costs a hard disk
+/// fewer seeks than letting it grow.
 const MAX_WAL_BYTES: u64 = 64 * 1024 * 1024;
 /// How every database of the store begins: the name of the format, and the size of a page.
 const HEADER_START: &[u8] = b"SQLite format 3\0\x40\x00";
@@ -84,7 +79,7 @@ impl Database {
             .pragma("journal_size_limit", MAX_WAL_BYTES.to_string())
             .pragma("temp_store", "memory");
         if is_nearly_full(folder) {
-            writing = writing.pragma("journal_size_limit", RESERVE_BYTES.to_string());
+            writing = writing.pragma("journal_size_limit", reserve::BYTES.to_string());
         }
         // Setting these options writes to the file.
         if !path.metadata().is_ok_and(|file| file.len() > 0) {
@@ -212,20 +207,13 @@ impl Database {
         }
     }
 
-    /// Creates or enlarges the reserve. It takes at most half of the free space.
     pub fn keep_reserve(&self) {
-        let path = self.folder.join(RESERVE);
-        let kept = path.metadata().map_or(0, |file| file.len());
-        let wanted = Disk::of(&self.folder).map_or(0, |disk| RESERVE_BYTES.min(kept.midpoint(disk.free_bytes)));
-        if wanted > kept {
-            // The store works without it.
-            let _ = allocate(&path, wanted);
-        }
+        reserve::keep(&self.folder);
     }
 
     /// Returns whether there was a reserve.
     pub fn use_reserve(&self) -> bool {
-        fs::remove_file(self.folder.join(RESERVE)).is_ok()
+        reserve::free(&self.folder)
     }
 
     pub fn file_bytes(&self) -> u64 {
@@ -242,16 +230,7 @@ impl Database {
 }
 
 fn is_nearly_full(folder: &Path) -> bool {
-    Disk::of(folder).is_ok_and(|disk| disk.free_bytes < NEARLY_FULL_BYTES)
-}
-
-fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
-    let mut file = File::options().create(true).append(true).open(path)?;
-    if rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).is_ok() {
-        return Ok(());
-    }
-    let missing = bytes.saturating_sub(file.metadata()?.len());
-    file.write_all(&vec![0; missing as usize])
+    Disk::of(folder).is_ok_and(|disk| disk.free_bytes < reserve::NEARLY_FULL_BYTES)
 }
 
 fn extended_code(error: &sqlx::Error) -> Option<i32> {
@@ -309,7 +288,7 @@ fn set_aside(folder: &Path) -> io::Result<()> {
     let mut names = (0..).map(|number| format!("{DAMAGED_PREFIX}{number}.db"));
     let name = names.find(|name| !folder.join(name).exists()).unwrap_or_default();
     // The new database needs some space.
-    present(fs::remove_file(folder.join(RESERVE)))?;
+    present(fs::remove_file(folder.join(reserve::FILE)))?;
     for suffix in ["-wal", ""] {
         present(fs::rename(folder.join(format!("{FILE}{suffix}")), folder.join(format!("{name}{suffix}"))))?;
     }

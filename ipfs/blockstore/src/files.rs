@@ -19,7 +19,8 @@ use crate::key::{Checksum, Key};
 /// Maximum size of a small block. Formats 2 and 3 kept these in the database. Larger ones have a checksum in the index.
 pub const MAX_SMALL_BYTES: usize = 64 * 1024;
 pub const BLOCKS: &str = "blocks";
-const INCOMING: &str = "incoming";
+/// A folder for temporary files beside the index, which is emptied at each start.
+pub const INCOMING: &str = "incoming";
 /// Number of folders that can contain blocks.
 const FOLDERS: usize = LETTERS.len() * LETTERS.len();
 /// Number of files or folders that are read or removed in parallel.
@@ -30,7 +31,6 @@ const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 #[derive(Debug)]
 pub struct BlockFiles {
     blocks: PathBuf,
-    incoming: PathBuf,
 }
 
 /// What a read has found.
@@ -67,26 +67,29 @@ fn is_temporary_name(name: &str) -> bool {
     name.parse::<u64>().is_ok() || name.starts_with(".tmp")
 }
 
-impl BlockFiles {
-    /// Creates the folders, and deletes unfinished files.
-    pub fn open(folder: &Path) -> io::Result<BlockFiles> {
-        let blocks = folder.join(BLOCKS);
-        let incoming = folder.join(INCOMING);
-        fs::create_dir_all(&blocks)?;
-        fs::create_dir_all(&incoming)?;
-        for entry in fs::read_dir(&incoming)? {
-            let entry = entry?;
-            // If the folder of the store was chosen badly, other files belong to somebody else.
-            if entry.file_name().to_str().is_some_and(is_temporary_name) && entry.file_type()?.is_file() {
-                fs::remove_file(entry.path())?;
-            }
+/// Creates the folders that every store has, and deletes unfinished files.
+pub fn prepare_folder(folder: &Path) -> io::Result<()> {
+    let incoming = folder.join(INCOMING);
+    fs::create_dir_all(folder.join(BLOCKS))?;
+    fs::create_dir_all(&incoming)?;
+    for entry in fs::read_dir(&incoming)? {
+        let entry = entry?;
+        // If the folder of the store was chosen badly, other files belong to somebody else.
+        if entry.file_name().to_str().is_some_and(is_temporary_name) && entry.file_type()?.is_file() {
+            fs::remove_file(entry.path())?;
         }
-        sync_folder(folder)?;
-        Ok(BlockFiles::as_they_are(folder))
     }
+    sync_folder(folder)
+}
 
-    pub fn as_they_are(folder: &Path) -> BlockFiles {
-        BlockFiles { blocks: folder.join(BLOCKS), incoming: folder.join(INCOMING) }
+/// Whether a folder exists, and is not empty.
+pub fn has_entries(folder: &Path) -> io::Result<bool> {
+    Ok(present(fs::read_dir(folder))?.is_some_and(|mut entries| entries.next().is_some()))
+}
+
+impl BlockFiles {
+    pub fn of(folder: &Path) -> BlockFiles {
+        BlockFiles { blocks: folder.join(BLOCKS) }
     }
 
     /// The folders are named after the third-last and second-last letters of the key, because these letters are evenly
@@ -99,11 +102,6 @@ impl BlockFiles {
             char::from(at.and_then(|at| letters.get(at)).copied().unwrap_or(b'a')).to_string()
         };
         self.blocks.join(letter(3)).join(letter(2)).join(name)
-    }
-
-    /// A folder for temporary files, which is emptied at each start.
-    pub fn scratch(&self) -> &Path {
-        &self.incoming
     }
 
     /// Returns the data unchecked, or `None` if there is no file.
@@ -161,6 +159,15 @@ impl BlockFiles {
         // This fails for a folder with files.
         let _ = fs::remove_dir(self.folder(number));
     }
+
+    /// Removes all folders that are empty.
+    pub fn prune_all(&self) {
+        for number in 0..FOLDERS {
+            for folder in self.folder(number).ancestors().take(2) {
+                let _ = fs::remove_dir(folder);
+            }
+        }
+    }
 }
 
 /// Whether the disk cannot read a file. Other errors, such as too many open files, say nothing about the file.
@@ -217,7 +224,7 @@ mod tests {
         for name in ["7", "letter.pdf"] {
             fs::write(incoming.join(name), "data").unwrap();
         }
-        BlockFiles::open(folder.path()).unwrap();
+        prepare_folder(folder.path()).unwrap();
         assert_eq!(["7", "letter.pdf", "scans"].map(|name| incoming.join(name).exists()), [false, true, true]);
     }
 }

@@ -3,7 +3,6 @@
 //! A block names its place, and the table `records` names the block at each place, so that one wrong value cannot make
 //! the store erase a block. The table `doomed` has the ranges that must still be erased.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use sqlx::SqliteConnection;
@@ -59,17 +58,14 @@ pub async fn add(
 ) -> sqlx::Result<()> {
     let rows: Vec<_> = records.iter().map(|record| (record.place.number(), record.length, record.block)).collect();
     let insert = "INSERT INTO records SELECT value ->> 0, value ->> 1, value ->> 2 FROM jsonb_each(?);
-        INSERT INTO packs VALUES (?, ?, ?, 0) ON CONFLICT DO UPDATE SET indexed = ifnull(excluded.indexed, indexed)";
+        INSERT INTO packs VALUES (?, ?, ?, 0, ?, ?)
+            ON CONFLICT DO UPDATE SET indexed = ifnull(excluded.indexed, indexed), bytes = bytes + excluded.bytes";
     let marker = packs.marker(pack).unwrap_or_default().cast_signed();
-    let query = sqlx::query(insert).bind(to_json(&rows));
-    query.bind(pack).bind(marker).bind(indexed.map(u64::cast_signed)).execute(connection).await?;
+    let disk = packs.disk(pack).map_or(0, |disk| disk.id);
+    let bytes: u64 = records.iter().map(|record| record.length).sum();
+    let query = sqlx::query(insert).bind(to_json(&rows)).bind(pack).bind(marker).bind(indexed.map(u64::cast_signed));
+    query.bind(disk).bind(bytes.cast_signed()).execute(connection).await?;
     Ok(())
-}
-
-/// The marker of each pack.
-pub async fn markers(connection: &mut SqliteConnection) -> sqlx::Result<BTreeMap<u32, u64>> {
-    let rows: Vec<(u32, i64)> = sqlx::query_as("SELECT id, marker FROM packs").fetch_all(connection).await?;
-    Ok(rows.into_iter().map(|(id, marker)| (id, marker.cast_unsigned())).collect())
 }
 
 /// Says that no block names these places any more.
@@ -80,8 +76,11 @@ pub async fn doom(connection: &mut SqliteConnection, places: &[Place]) -> sqlx::
     let places = list(&Vec::from_iter(places.iter().map(|place| place.number())));
     let doom = "INSERT INTO doomed SELECT place, length FROM records WHERE place IN (SELECT value FROM json_each(?))
             ON CONFLICT DO UPDATE SET length = max(length, excluded.length);
+        UPDATE packs SET bytes = max(0, bytes - gone.length) FROM (
+            SELECT place >> 32 AS pack, CAST(total(length) AS INTEGER) AS length FROM records
+            WHERE place IN (SELECT value FROM json_each(?)) GROUP BY 1) gone WHERE id = gone.pack;
         DELETE FROM records WHERE place IN (SELECT value FROM json_each(?))";
-    sqlx::query(doom).bind(&places).bind(&places).execute(connection).await?;
+    sqlx::query(doom).bind(&places).bind(&places).bind(&places).execute(connection).await?;
     Ok(())
 }
 
@@ -105,7 +104,8 @@ pub struct Doomed {
 /// Returns the first of the doomed ranges that follow the place with the number `after`.
 pub async fn doomed_after(connection: &mut SqliteConnection, after: i64) -> sqlx::Result<Option<Doomed>> {
     let query = "SELECT json_group_array(json_array(place, length + 0, 0) ORDER BY place)
-        FROM (SELECT * FROM doomed WHERE place > ? ORDER BY place LIMIT 16384)";
+        FROM (SELECT * FROM doomed WHERE place > ?1 AND place <= (SELECT min(place) | 0xffffffff FROM doomed WHERE place > ?1)
+            ORDER BY place LIMIT 16384)";
     let rows: String = sqlx::query_scalar(query).bind(after).fetch_one(connection).await?;
     let rows: Vec<Record> = from_json::<Vec<_>>(&rows)?.into_iter().map(Record::of).collect();
     let Some(pack) = rows.first().map(|first| first.place.pack) else { return Ok(None) };
@@ -144,6 +144,13 @@ pub async fn overlapping(
 pub async fn last_records(connection: &mut SqliteConnection, pack: u32, limit: u32) -> sqlx::Result<Vec<Record>> {
     let query = sqlx::query_as("SELECT * FROM records WHERE place BETWEEN ? AND ? ORDER BY place DESC LIMIT +?");
     let query = query.bind(number(pack, 0)).bind(number(pack, Place::MAX_OFFSET)).bind(limit);
+    Ok(query.fetch_all(connection).await?.into_iter().map(Record::of).collect())
+}
+
+/// Returns at most `limit` records of a pack that begin at `start` or later, in order.
+pub async fn records_from(connection: &mut SqliteConnection, start: Place, limit: u32) -> sqlx::Result<Vec<Record>> {
+    let query = sqlx::query_as("SELECT * FROM records WHERE place BETWEEN ? AND ? ORDER BY place LIMIT +?");
+    let query = query.bind(start.number()).bind(number(start.pack, Place::MAX_OFFSET)).bind(limit);
     Ok(query.fetch_all(connection).await?.into_iter().map(Record::of).collect())
 }
 

@@ -49,7 +49,7 @@ macro_rules! blocks_table {
   hash BLOB NOT NULL,
   size INTEGER,                              -- NULL: only links to the block are known
   small INTEGER,                             -- NULL: the data is in a pack, or without a place in a file
-  damaged INTEGER NOT NULL DEFAULT 0,
+  damaged INTEGER NOT NULL DEFAULT 0,        -- 1: it could not be read; 2: its disk does not count
   checked_at INTEGER NOT NULL DEFAULT 0,     -- when it was last hashed
   holds INTEGER NOT NULL DEFAULT 0,          -- how many of its nodes are needed
   released_at INTEGER NOT NULL DEFAULT 0,    -- since when it is garbage; 0: nobody wants it back; -1: purged
@@ -98,11 +98,25 @@ PRAGMA user_version = 4;
     };
 }
 
-/// See [`crate::places`].
+/// See [`crate::places`] and [`crate::disks::Saved`].
 macro_rules! packs_tables {
     () => {
         "
-CREATE TABLE packs (id INTEGER PRIMARY KEY, marker INTEGER NOT NULL, indexed INTEGER, state INTEGER NOT NULL);
+CREATE TABLE disks (
+  id INTEGER PRIMARY KEY,
+  slot TEXT NOT NULL,
+  leaving INTEGER NOT NULL,
+  has_files INTEGER NOT NULL,
+  has_orphans INTEGER NOT NULL,
+  refill_at INTEGER NOT NULL,
+  errors INTEGER NOT NULL);
+CREATE TABLE packs (
+  id INTEGER PRIMARY KEY,
+  marker INTEGER NOT NULL,
+  indexed INTEGER,
+  state INTEGER NOT NULL,
+  disk INTEGER NOT NULL,
+  bytes INTEGER NOT NULL);
 CREATE TABLE records (place INTEGER PRIMARY KEY, length INTEGER NOT NULL, block INTEGER NOT NULL);
 CREATE TABLE doomed (place INTEGER PRIMARY KEY, length INTEGER NOT NULL);
 "

@@ -17,6 +17,12 @@ const BATCH_BLOCKS: usize = 1024;
 pub struct EmbeddedConfig {
     /// The node's folder, `<peer folder>/ipfs`. It is created if it does not exist.
     pub folder: PathBuf,
+    /// The folders for the blocks. If there is none, they are in `folder`.
+    pub disks: Vec<PathBuf>,
+    /// How long the blocks of an absent disk are not fetched again.
+    pub disk_grace: Duration,
+    /// The ID of the peer, for the labels of the disks.
+    pub owner: String,
     /// Maximum total size of all blocks. `None` follows the size of the disk.
     pub storage_max_bytes: Option<u64>,
     /// Maximum size of the cache of what readers have fetched from outside of the cluster.
@@ -49,6 +55,9 @@ impl EmbeddedConfig {
     pub fn new(folder: impl Into<PathBuf>) -> EmbeddedConfig {
         EmbeddedConfig {
             folder: folder.into(),
+            disks: Vec::new(),
+            disk_grace: Duration::ZERO,
+            owner: String::new(),
             storage_max_bytes: None,
             cache_bytes: 0,
             routers: None,

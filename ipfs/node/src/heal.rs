@@ -10,11 +10,11 @@ use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use ipfs_network::exchange::Want;
-
-use pinfold_base::Cid;
 use pinfold_base::backoff::Backoff;
 use pinfold_base::worker::{FULL_SPEED, Run, Worker};
+use pinfold_base::{Cid, PinMode};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -32,6 +32,8 @@ const FETCH_PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of damaged blocks that are listed at a time.
 const BLOCKS_AT_ONCE: u32 = 100;
+/// The same for the blocks that an upload has lost with a disk.
+const REFILLED_AT_ONCE: u32 = 4096;
 
 /// Minimum interval between two searches for blocks whose files have vanished.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
@@ -133,7 +135,7 @@ async fn replace_all(inner: &Weak<Inner>, run: &mut Run, is_new: bool) -> Option
             node.lasting_damage.notify_one();
         }
         let blocks = match node.store.damaged_after(after, BLOCKS_AT_ONCE).await {
-            Ok(blocks) if blocks.is_empty() => return Some(outcome),
+            Ok(blocks) if blocks.is_empty() => break,
             Ok(blocks) => blocks,
             Err(error) => {
                 tracing::error!(%error, "cannot replace damaged blocks");
@@ -159,6 +161,46 @@ async fn replace_all(inner: &Weak<Inner>, run: &mut Run, is_new: bool) -> Option
             run.step(1).await;
         }
     }
+    Some(outcome.and(refill_uploads(inner, run).await?))
+}
+
+/// Fetches the blocks that uploads without a pin have lost with a disk. The owner of the node does that for pins.
+async fn refill_uploads(inner: &Weak<Inner>, run: &mut Run) -> Option<Result<()>> {
+    let mut after = 0;
+    let mut outcome = Ok(());
+    loop {
+        let node = inner.upgrade()?;
+        if !node.store.may_have_away() {
+            return Some(outcome);
+        }
+        let roots = match node.store.broken_uploads(after, BLOCKS_AT_ONCE).await {
+            Ok(roots) if roots.is_empty() => return Some(outcome),
+            Ok(roots) => roots,
+            Err(error) => return Some(Err(error.into())),
+        };
+        for (position, root) in roots {
+            outcome = outcome.and(refill(&node, root, run).await);
+            after = position;
+        }
+    }
+}
+
+async fn refill(inner: &Inner, root: Cid, run: &mut Run) -> Result<()> {
+    while inner.store.awaited_disk(&root, PinMode::Recursive).await?.is_none() {
+        let cids = inner.store.away_below(&root, REFILLED_AT_ONCE).await?;
+        if cids.is_empty() {
+            break;
+        }
+        let count = cids.len() as u64;
+        let replace = |cid| async move {
+            let block = inner.sources.fetch(Want { cid, root }, BLOCK_DEADLINE).await?;
+            Ok(inner.store.enqueue_for(vec![block], &root).await?.on_disk().await?)
+        };
+        let replacing = stream::iter(cids).map(replace).buffer_unordered(inner.config.fetch_parallel.max(1));
+        replacing.try_collect::<()>().await.map_err(|error: NodeError| error.context(format!("refill {root}")))?;
+        run.step(count).await;
+    }
+    Ok(())
 }
 
 /// Returns once an intact copy of the block is on disk.

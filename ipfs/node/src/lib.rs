@@ -18,6 +18,7 @@ mod local;
 mod pin;
 mod race;
 mod reader;
+mod scrub;
 mod sources;
 mod task_stream;
 mod types;
@@ -62,7 +63,10 @@ use self::race::Race;
 pub use config::EmbeddedConfig;
 pub use error::{NodeError, Result};
 pub use gc::Goal;
-pub use ipfs_blockstore::store::{Hold, Holding, Neighbours, Reader, Remainder, Rescued, Stage};
+pub use ipfs_blockstore::disks;
+pub use ipfs_blockstore::store::{
+    Awaited, DiskReport, Hold, Holding, Neighbours, Reader, Remainder, Removal, Rescued, Stage,
+};
 pub use ipfs_blockstore::{PinState, Release, commits, disk_errors};
 pub use reader::{Caching, NodeBlocks, Reach};
 pub use sources::Sources;
@@ -117,6 +121,7 @@ struct Inner {
     searching: Worker,
     converting: Worker,
     compacting: Worker,
+    evacuating: Worker,
     scrubbing: Worker,
     scrub_due_at: Arc<AtomicI64>,
     /// Whether the store had to be converted when it was opened.
@@ -138,6 +143,9 @@ impl EmbeddedNode {
             identity::load_or_create(&config.folder.join(IDENTITY_FOLDER)).map_err(|error| cannot_open(&error))?;
         let store = Store::open(Options {
             folder: config.folder.clone(),
+            disks: config.disks.clone(),
+            peer: config.owner.clone(),
+            grace: config.disk_grace,
             storage_max_bytes: config.storage_max_bytes,
             cache_bytes: config.cache_bytes,
             is_read_only: config.is_read_only,
@@ -190,6 +198,7 @@ impl EmbeddedNode {
             searching: Worker::in_steps("missing-blocks", "block"),
             converting: Worker::in_steps("conversion", "block"),
             compacting: Worker::in_steps("compaction", "block"),
+            evacuating: Worker::in_steps("evacuation", "block"),
             scrubbing: Worker::in_steps("scrub", "block").startable(),
             scrub_due_at: Arc::default(),
             _lock: lock,
@@ -201,6 +210,11 @@ impl EmbeddedNode {
     /// Whether a folder contains a store, or what is left of one.
     pub fn has_store(folder: &Path) -> std::io::Result<bool> {
         Store::exists_in(folder)
+    }
+
+    /// The same for an index alone.
+    pub fn has_index(folder: &Path) -> std::io::Result<bool> {
+        Store::has_index(folder)
     }
 
     /// Returns the blocks of the DAG below `root` that strangers may read. Blocks in use count towards the limit of
@@ -226,6 +240,7 @@ fn start_upkeep(inner: &Arc<Inner>, store: Store) {
     let searching = inner.searching.clone();
     let converting = inner.converting.clone();
     let compacting = inner.compacting.clone();
+    let evacuating = inner.evacuating.clone();
     let scrubbing = inner.scrubbing.clone();
     let scrub_due_at = inner.scrub_due_at.clone();
     let workers = async move {
@@ -233,8 +248,9 @@ fn start_upkeep(inner: &Arc<Inner>, store: Store) {
             replacing.supervise(|| heal::run(node.clone(), replacing.clone(), store.found_damage())),
             searching.supervise(|| heal::search_missing(node.clone(), searching.clone())),
             converting.supervise(|| upkeep::convert(store.clone(), converting.clone())),
-            scrubbing.supervise(|| upkeep::scrub(store.clone(), scrubbing.clone(), scrub_due_at.clone())),
+            scrubbing.supervise(|| scrub::run(store.clone(), scrubbing.clone(), scrub_due_at.clone())),
             compacting.supervise(|| upkeep::compact(store.clone(), compacting.clone())),
+            evacuating.supervise(|| upkeep::evacuate(store.clone(), evacuating.clone())),
             upkeep::keep_time(store.clone()),
         );
     };
@@ -357,6 +373,7 @@ impl EmbeddedNode {
         let mut workers = vec![
             inner.collection.clone(),
             inner.compacting.clone(),
+            inner.evacuating.clone(),
             inner.replacing.clone(),
             inner.searching.clone(),
             inner.scrubbing.clone(),
@@ -368,6 +385,11 @@ impl EmbeddedNode {
             workers.extend(network.workers());
         }
         workers
+    }
+
+    /// The worker that moves blocks to other disks.
+    pub fn evacuation_worker(&self) -> &Worker {
+        &self.0.evacuating
     }
 
     pub fn collection_worker(&self) -> &Worker {
@@ -495,9 +517,6 @@ impl EmbeddedNode {
 
     /// Like [`damaged_pins`](EmbeddedNode::damaged_pins), but returns those that the index can name in any case.
     pub async fn recorded_damaged_pins(&self) -> Result<Vec<Cid>> {
-        if !self.0.store.has_damage() {
-            return Ok(Vec::new());
-        }
         Ok(self.0.store.recorded_damaged_pins().await?)
     }
 

@@ -32,7 +32,7 @@ pub async fn add(inner: &Inner, request: PinAdd, events: mpsc::Sender<Result<Pin
 }
 
 async fn pin(inner: &Inner, request: PinAdd, report: &(dyn Fn(PinEvent) + Sync)) -> Result<PinProgress> {
-    let PinAdd { cid, mode, rate, earlier, .. } = request;
+    let PinAdd { cid, mode, rate, earlier, is_refill, .. } = request;
     let store = &inner.store;
     wait_for_moved_blocks(inner).await?;
     let row = store.pin(&cid).await?;
@@ -53,7 +53,8 @@ async fn pin(inner: &Inner, request: PinAdd, report: &(dyn Fn(PinEvent) + Sync))
     } else if store.try_pin(&cid, mode).await? {
         return Ok(PinProgress::default());
     }
-    let progress = if state.is(mode) {
+    store.mark_below(&roots).await?;
+    let progress = if state.is(mode) && !is_refill {
         // Whoever pins something again has doubts about it, so the index is not trusted.
         let blocks = DiskBlocks::new(inner);
         let report = |findings: &Findings| report(PinEvent::Progress(findings.progress));

@@ -84,6 +84,8 @@ pub struct PinAdd {
     pub rate: Option<ByteRate>,
     /// What earlier attempts have reported. The embedded node counts on from there if the DAG is too large to count.
     pub earlier: PinProgress,
+    /// Whether the embedded node has this pin, and knows which of its blocks it lacks. It then does not read the others.
+    pub is_refill: bool,
 }
 
 /// Maximum number of origins that a node connects to for one pin.
@@ -100,6 +102,7 @@ impl PinAdd {
             is_shared: false,
             rate: None,
             earlier: PinProgress::default(),
+            is_refill: false,
         }
     }
 }

@@ -7,6 +7,7 @@ pub mod byte_rate;
 pub mod cgroup;
 pub mod content_address;
 pub mod disk;
+pub mod disk_label;
 pub mod domain;
 pub mod error;
 pub mod files;

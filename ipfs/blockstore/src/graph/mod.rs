@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use sqlx::SqliteConnection;
 
-pub use self::rows::{Parsed, Totals};
+pub use self::rows::{BlockRow, Damage, Parsed, Totals};
 pub use self::writing::Writing;
 use crate::key::Key;
 

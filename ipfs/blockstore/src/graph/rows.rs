@@ -9,12 +9,23 @@ pub struct BlockRow {
     pub size: Option<u64>,
     pub small: Option<i64>,
     pub place: Option<i64>,
-    pub is_damaged: bool,
+    pub damage: Damage,
     pub checked_at: i64,
     pub holds: i64,
     pub released_at: i64,
     pub is_removed: bool,
     pub checksum: Option<Checksum>,
+}
+
+/// Why a block does not count. The numbers are stored, and the SQL statements contain them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Damage {
+    #[default]
+    None = 0,
+    /// It was wrong, unreadable or missing.
+    Found = 1,
+    /// Its disk has failed or is absent. It counts again when that disk is back.
+    Away = 2,
 }
 
 /// The numbers are stored, and the SQL statements contain them.
@@ -63,6 +74,7 @@ pub struct Totals {
     /// The part of `bytes` that is not in the database.
     pub file_bytes: u64,
     pub garbage_bytes: u64,
+    /// Number of blocks with [`Damage::Found`].
     pub damaged: u64,
 }
 
@@ -72,12 +84,12 @@ impl BlockRow {
         let bytes = self.size.unwrap_or(0).cast_signed();
         let file_bytes = if self.small.is_none() { bytes } else { 0 };
         let garbage_bytes = if self.holds == 0 { bytes } else { 0 };
-        [self.size.is_some().into(), bytes, file_bytes, garbage_bytes, self.is_damaged.into()]
+        [self.size.is_some().into(), bytes, file_bytes, garbage_bytes, (self.damage == Damage::Found).into()]
     }
 
     pub fn state_of_node(&self, parsed: Parsed) -> State {
         match parsed {
-            _ if self.size.is_none() || self.is_damaged => State::Lacking,
+            _ if self.size.is_none() || self.damage != Damage::None => State::Lacking,
             _ if self.checked_at == 0 => State::Unhashed,
             Parsed::Unknown => State::Unhashed,
             Parsed::Known => State::Intact,

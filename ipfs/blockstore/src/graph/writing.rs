@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut, RangeInclusive};
 
 use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, Transaction};
 
-use super::rows::{BlockRow, Change, NodeRow, Parsed, State, Totals};
+use super::rows::{BlockRow, Change, Damage, NodeRow, Parsed, State, Totals};
 use super::{NODES_PER_BLOCK, Node, for_list, from_json, list, to_json};
 use crate::database::contradiction;
 use crate::key::Key;
@@ -301,9 +301,21 @@ impl Writing {
             count(&mut differences, &saved.unwrap_or_default(), &now);
             let key = new_keys.get(&id).map(Key::for_lookup);
             let rows = if saved.is_none() { &mut inserted } else { &mut updated };
-            let BlockRow { size, small, place, is_damaged, checked_at, holds, released_at, is_removed, checksum } = now;
+            let BlockRow { size, small, place, damage, checked_at, holds, released_at, is_removed, checksum } = now;
             let checksum = checksum.map(hex::encode);
-            rows.push((id, size, small, place, is_damaged, checked_at, holds, released_at, is_removed, checksum, key));
+            rows.push((
+                id,
+                size,
+                small,
+                place,
+                damage as u8,
+                checked_at,
+                holds,
+                released_at,
+                is_removed,
+                checksum,
+                key,
+            ));
         }
         let mut changed_nodes = Vec::new();
         for (id, Cached { now, .. }) in nodes.into_iter().filter(|(_, node)| node.saved != Some(node.now)) {
@@ -383,7 +395,11 @@ fn decode_block(columns: [Option<i64>; 9], checksum: &str) -> Option<(i64, Block
         size: size.map(u64::try_from).transpose().ok()?,
         small,
         place,
-        is_damaged: damaged? != 0,
+        damage: match damaged? {
+            0 => Damage::None,
+            2 => Damage::Away,
+            _ => Damage::Found,
+        },
         checked_at: checked_at?,
         holds: holds?,
         released_at: released_at?,

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 use super::record::{Entry, Header, Kind, decode_table, header_bytes};
 use super::scan::{Pages, Scanned, scan};
-use super::{PAGE_BYTES, Packs, Place};
+use super::{PAGE_BYTES, Packs, Place, page_down};
 use crate::files::is_unreadable;
 use crate::key::Key;
 
@@ -68,9 +68,13 @@ impl Pack {
     /// Makes later reads show what is on the disk. After a failed sync, the kernel keeps pages that it has not written.
     pub fn forget_unwritten(&self, start: u64) -> io::Result<()> {
         self.file.sync_data()?;
-        // Some file systems have no cache to drop.
-        let _ = fadvise(&self.file, start, None, Advice::DontNeed);
+        self.forget_cached(start);
         Ok(())
+    }
+
+    pub fn forget_cached(&self, start: u64) {
+        // Some file systems have no cache to drop.
+        let _ = fadvise(&self.file, page_down(start), None, Advice::DontNeed);
     }
 
     /// The blocks of the pack, if it has an intact table.
@@ -176,7 +180,7 @@ impl Pages for Pack {
 }
 
 /// Reads blocks by their places. It keeps the last pack open, because the next block is usually in it.
-pub struct PackReader<'a> {
+pub(crate) struct PackReader<'a> {
     packs: &'a Packs,
     last: Option<Pack>,
 }

@@ -14,8 +14,9 @@ use sqlx::SqliteConnection;
 use super::arrivals::Origin;
 use super::{PinRow, Shared, Store, homes};
 use crate::database::{set, setting};
+use crate::disks::Status;
 use crate::files::{BlockFiles, MAX_SMALL_BYTES};
-use crate::graph::{Node, for_list, list};
+use crate::graph::{Damage, Node, RESCUED_AT, for_list, list};
 use crate::key::Key;
 use crate::lookup::{block_id, key_list};
 use crate::{Result, StoreError};
@@ -118,10 +119,18 @@ impl Store {
     /// Adopts all files that the index does not know as files. If a folder cannot be read, this goes on with the others,
     /// and fails at the end.
     pub async fn adopt_files(&self, run: &mut Run) -> Result<()> {
-        let folders = self.shared.run("list blocks", self.shared.blocking(|files| Ok(files.folders()))).await?;
+        if self.shared.disks.with_files().is_none_or(|disk| !disk.get(Status::is_writable)) {
+            return Ok(());
+        }
+        self.adopt_files_as(if self.shared.has_orphans() { RESCUED_AT } else { self.adopted_at() }, run).await
+    }
+
+    /// They count as garbage since `released_at`.
+    pub(super) async fn adopt_files_as(&self, released_at: i64, run: &mut Run) -> Result<()> {
+        let folders = self.shared.run("list blocks", self.shared.on_files(|files| Ok(files.folders()))).await?;
         let mut outcome = Ok(());
         for folder in folders {
-            match self.adopt_folder(folder, run).await {
+            match self.adopt_folder(folder, released_at, run).await {
                 Err(error @ StoreError::Other(_)) => outcome = Err(error),
                 adopted => adopted?,
             }
@@ -129,10 +138,10 @@ impl Store {
         outcome
     }
 
-    async fn adopt_folder(&self, folder: usize, run: &mut Run) -> Result<()> {
-        let keys = self.shared.run("list blocks", self.shared.blocking(move |files| files.keys_in(folder))).await?;
+    async fn adopt_folder(&self, folder: usize, released_at: i64, run: &mut Run) -> Result<()> {
+        let keys = self.shared.run("list blocks", self.shared.on_files(move |files| files.keys_in(folder))).await?;
         for keys in keys.chunks(AT_ONCE) {
-            let adopted = self.adopt_some(keys, self.adopted_at()).await?;
+            let adopted = self.adopt_some(keys, released_at).await?;
             run.step(adopted).await;
         }
         if self.adoption().is_some() {
@@ -147,7 +156,7 @@ impl Store {
             files.prune(folder);
             Ok(())
         };
-        self.shared.run("remove a folder", self.shared.blocking(prune)).await
+        self.shared.run("remove a folder", self.shared.on_files(prune)).await
     }
 
     /// Moves the small ones of these files into packs, deletes those whose blocks are there, and records the others.
@@ -178,7 +187,7 @@ impl Store {
         // A damaged file is recorded like a large one. The damage is found when a pin needs the block.
         let staying: Vec<Key> = unknown.into_iter().map(|(key, _)| key).filter(|key| !moved.contains(key)).collect();
         let work = async {
-            self.shared.blocking(move |files| files.remove(&moved)).await?;
+            self.shared.on_files(move |files| files.remove(&moved)).await?;
             self.record_files(staying, released_at).await
         };
         self.shared.run("adopt files", work).await?;
@@ -197,14 +206,13 @@ impl Store {
         let query = sqlx::query_scalar(query).bind(hashes).bind(MAX_SMALL_BYTES as i64);
         let unknown: Vec<Vec<u8>> = query.fetch_all(&self.shared.database.readers).await?;
         let unknown: Vec<Key> = unknown.into_iter().map(Key::from_bytes).collect();
-        self.shared.blocking(move |files| with_sizes(files, unknown)).await
+        self.shared.on_files(move |files| with_sizes(files, unknown)).await
     }
 
     /// Gives rows to those of the files that still exist.
     async fn record_files(&self, keys: Vec<Key>, released_at: i64) -> sqlx::Result<()> {
-        let _placing = self.shared.placing().await;
         let mut writing = self.shared.begin().await?;
-        let mut found = self.shared.blocking(move |files| with_sizes(files, keys)).await?;
+        let mut found = self.shared.on_files(move |files| with_sizes(files, keys)).await?;
         found.retain(|(_, size)| size.is_some());
 
         let keys: Vec<&Key> = found.iter().map(|(key, _)| key).collect();
@@ -214,7 +222,7 @@ impl Store {
             if writing.block(id).is_some_and(|block| block.size.is_none()) {
                 writing.change_data(id, |block| {
                     block.size = *size;
-                    block.is_damaged = false;
+                    block.damage = Damage::None;
                     block.released_at = if block.holds == 0 { released_at } else { 0 };
                 });
             }
@@ -328,7 +336,7 @@ impl Store {
             for ids in missing.chunks(AT_ONCE) {
                 writing.load(ids.iter().copied()).await?;
                 for id in ids {
-                    writing.change_data(*id, |block| block.is_damaged = true);
+                    writing.change_data(*id, |block| block.damage = Damage::Found);
                 }
                 writing.flush_if_large().await?;
             }

@@ -1,24 +1,30 @@
-//! Gives blocks their places. Whoever adds, moves or removes a block has the [`Placing`], so the index is not locked
-//! while a disk writes.
+//! Gives blocks their places. Each disk has one open pack, and its own lock for it. The index is not locked while a disk
+//! writes, so the transaction that follows must check whether its blocks have changed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::MutexGuard;
+use tokio::time::Instant;
 
 use super::Shared;
+use crate::disks::{DataDisk, Status};
 use crate::packs::record::header_bytes;
 use crate::packs::{NewHold, NewRecord, OpenPack, Place};
 use crate::places;
 
-/// The right to change where blocks are. Take it before the connection for writing, and never drop it while a thread
-/// works for it.
+/// Time for which other disks are preferred to one that has refused a write.
+const REFUSAL_TIME: Duration = Duration::from_secs(10);
+
+/// The right to append to a disk. Take it before the connection for writing.
 pub(super) struct Placing<'a> {
     shared: &'a Arc<Shared>,
+    disk: &'a Arc<DataDisk>,
     pub open: MutexGuard<'a, Option<OpenPack>>,
 }
 
-/// Records that are on disk, but not in the index. If this is dropped, their pack takes no more, and they are indexed
-/// like those that a crash has left.
+/// Records of one pack that are on disk, but not in the index. If this is dropped, the pack takes no more, and they are
+/// indexed like those that a crash has left.
 pub(super) struct Appended {
     /// The place and the length of each record.
     pub records: Vec<(Place, u64)>,
@@ -42,8 +48,15 @@ impl Drop for Appended {
 }
 
 impl Shared {
-    pub(super) async fn placing(self: &Arc<Self>) -> Placing<'_> {
-        Placing { shared: self, open: self.open_pack.lock().await }
+    pub(super) async fn placing<'a>(self: &'a Arc<Self>, disk: &'a Arc<DataDisk>) -> Placing<'a> {
+        Placing { shared: self, disk, open: disk.open_pack.lock().await }
+    }
+
+    /// The next records begin new packs.
+    pub(super) async fn finish_packs(self: &Arc<Self>) {
+        for disk in self.disks.all() {
+            self.placing(&disk).await.finish_pack().await;
+        }
     }
 }
 
@@ -52,36 +65,72 @@ impl Placing<'_> {
         self.open.as_ref().map(|pack| pack.end().pack)
     }
 
-    /// Writes and syncs records.
-    pub async fn append(&mut self, records: Vec<NewRecord>, holds: Vec<NewHold>) -> sqlx::Result<Appended> {
-        let shared = self.shared.clone();
+    pub fn begin(&self) -> Appended {
+        Appended { records: Vec::new(), pack: None, shared: self.shared.clone() }
+    }
+
+    /// Writes and syncs records, and adds them to `appended`.
+    pub async fn append(
+        &mut self,
+        appended: &mut Appended,
+        records: Vec<NewRecord>,
+        holds: Vec<NewHold>,
+    ) -> sqlx::Result<()> {
         if records.is_empty() {
-            return Ok(Appended { records: Vec::new(), pack: None, shared });
+            return Ok(());
+        }
+        if !self.disk.get(Status::takes_blocks) {
+            return Err(self.disk.get(Status::error).into());
         }
         let lengths: Vec<u64> =
             records.iter().map(|record| header_bytes(&record.key) + record.data.len() as u64).collect();
-        let pack = match self.open.take() {
-            Some(pack) if pack.takes_more() => pack,
+        let work = async {
+            let pack = match appended.pack.take() {
+                Some(pack) => pack,
+                None => self.pack_with_room().await?,
+            };
+            let append = move |disk: &DataDisk| {
+                let outcome = pack.append(&records, &holds);
+                disk.measure();
+                outcome
+            };
+            Ok(self.disk.run(append).await?)
+        };
+        let (pack, places) = work.await.inspect_err(|_: &sqlx::Error| {
+            self.disk.change(|status| status.refuses_until = Some(Instant::now() + REFUSAL_TIME));
+            self.disk.suspected.notify_one();
+            self.shared.untidy.notify_one();
+        })?;
+        appended.records.extend(places.into_iter().zip(lengths));
+        appended.pack = Some(pack);
+        Ok(())
+    }
+
+    async fn pack_with_room(&mut self) -> sqlx::Result<OpenPack> {
+        let shared = self.shared.clone();
+        let is_with_index = self.disk.get(|status| status.is_with_index);
+        // Only the disk of the index is asked without a thread, because that saves small uploads a switch.
+        if is_with_index && let Some(pack) = self.open.take_if(|pack| pack.takes_more()) {
+            return Ok(pack);
+        }
+        let (open, disk) = (self.open.take(), self.disk.clone());
+        let choose = move |_: &DataDisk| match open {
+            Some(pack) if pack.takes_more() => Ok(pack),
             full => {
-                let replace = move |shared: &Shared| {
-                    shared.finish_pack(full);
-                    shared.packs.create()
-                };
-                shared.in_thread(replace).await?
+                shared.finish_pack(full);
+                shared.packs.create(&disk)
             }
         };
+        let pack = self.disk.run(choose).await?;
         if let Place { pack, offset: 0 } = pack.end() {
             // After a crash, this tells the pack from one that somebody has copied into the folder. The sync also
-            // limits what a start has to replay to one pack.
-            let announce = async {
-                places::add(&mut *shared.database.writer.acquire().await?, &shared.packs, pack, &[], Some(0)).await?;
-                shared.database.sync().await
-            };
-            announce.await.inspect_err(|_| shared.untidy.notify_one())?;
+            // limits what a start has to replay to one pack of each disk.
+            let shared = self.shared;
+            shared.save_disk(self.disk).await?;
+            places::add(&mut *shared.database.writer.acquire().await?, &shared.packs, pack, &[], Some(0)).await?;
+            shared.database.sync().await?;
         }
-        let append = move |shared: &Shared| pack.append(&records, &holds).inspect_err(|_| shared.untidy.notify_one());
-        let (pack, places) = shared.in_thread(append).await?;
-        Ok(Appended { records: places.into_iter().zip(lengths).collect(), pack: Some(pack), shared })
+        Ok(pack)
     }
 
     /// Call this when the index has the records.
@@ -93,13 +142,14 @@ impl Placing<'_> {
 
     /// The next records begin a new pack.
     pub async fn finish_pack(&mut self) {
-        let open = self.open.take();
-        let finish = move |shared: &Shared| {
-            shared.finish_pack(open);
+        let Some(open) = self.open.take() else { return };
+        let shared = self.shared.clone();
+        let finish = move |_: &DataDisk| {
+            shared.finish_pack(Some(open));
             Ok(())
         };
-        // This fails only while the process ends.
-        let _ = self.shared.in_thread(finish).await;
+        // If the disk has failed, the pack stays without a table.
+        let _ = self.disk.run(finish).await;
     }
 }
 

@@ -63,7 +63,7 @@ pub(super) struct Arrival {
 
 /// Blocks that are stored together or not at all.
 pub(super) struct Group {
-    pub arrivals: Vec<Arrival>,
+    pub arrivals: Arc<[Arrival]>,
     pub origin: Origin,
     pub answer: oneshot::Sender<Result<()>>,
     pub rows: usize,

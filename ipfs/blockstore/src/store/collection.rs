@@ -9,11 +9,12 @@ use sqlx::SqliteConnection;
 
 use super::{Shared, Store, consistency, to_the_end};
 use crate::database::{contradiction, set, setting};
+use crate::disks::{DataDisk, Status};
 use crate::graph::{Node, PURGED_AT, RESCUED_AT, Writing, for_list, from_json, list};
 use crate::key::Key;
 use crate::packs::Place;
 use crate::syncing::empty_wal;
-use crate::{Result, StoreError, places};
+use crate::{Result, StoreError, places, reserve};
 
 /// After the loss of the index, nothing that is found may be removed for this many seconds. The pins are lost too, and
 /// their owner has to bring them back first.
@@ -147,7 +148,7 @@ impl Store {
     /// Erasing after each step would move blocks that the next step removes. So it waits, unless space is short.
     fn is_erasing_due(&self, removed: usize, limit: u32, max_bytes: u64) -> bool {
         let unerased = self.shared.unerased_blocks.fetch_add(removed, Ordering::Relaxed) + removed;
-        let is_urgent = max_bytes < u64::MAX || self.shared.database.is_nearly_full();
+        let is_urgent = max_bytes < u64::MAX || self.shared.is_any_disk_nearly_full();
         unerased > 0 && (is_urgent || removed < limit as usize || unerased >= MAX_UNERASED_BLOCKS)
     }
 
@@ -158,10 +159,20 @@ impl Store {
 
     pub fn renew_reserve(&self) {
         self.shared.database.keep_reserve();
+        let needs_reserve = |status: &Status| status.takes_blocks() && !status.is_with_index;
+        for disk in self.shared.disks.all().into_iter().filter(|disk| disk.get(needs_reserve)) {
+            let keep = |disk: &DataDisk| disk.check_presence().map(|()| reserve::keep(&disk.folder()));
+            tokio::spawn(async move { disk.run(keep).await });
+        }
     }
 }
 
 impl Shared {
+    fn is_any_disk_nearly_full(&self) -> bool {
+        let is_tight = |status: &Status| status.takes_blocks() && status.is_nearly_full();
+        self.database.is_nearly_full() || self.disks.all().iter().any(|disk| disk.get(is_tight))
+    }
+
     pub(super) async fn hold_rescued(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
         let now = self.clock.stamp(connection).await?;
         set(connection, HELD_UNTIL, now + RESCUE_HOLD).await
@@ -185,7 +196,6 @@ async fn step(
 ) -> sqlx::Result<Step> {
     type Columns = (i64, i64, String, u64, Option<i64>, u8, u8);
 
-    let _placing = shared.placing().await;
     // A power cut must not undo what has made a deleted file garbage.
     shared.database.sync().await?;
     let mut writing = shared.begin().await?;
@@ -245,7 +255,11 @@ async fn step(
     // The files go first, because that frees space for the transaction. After a crash, their rows are garbage without
     // data, which does no harm.
     let has_files = !files.is_empty();
-    let failures = shared.blocking(move |store| store.remove(&files)).await?;
+    shared.collections.fetch_add(1, Ordering::Relaxed);
+    // Those of a failed disk become orphans, which are found when it works again.
+    let is_writable = shared.disks.with_files().is_some_and(|disk| disk.get(Status::is_writable));
+    let failures =
+        if has_files && is_writable { shared.on_files(move |store| store.remove(&files)).await? } else { Vec::new() };
     places::doom(&mut writing, &records).await?;
     if has_purged_rows {
         shared.note_purge(&mut writing).await?;

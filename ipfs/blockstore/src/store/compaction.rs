@@ -1,12 +1,15 @@
 //! Frees the space of sparse packs: those on a file system without holes, and those with much padding. The blocks at
 //! the end of a pack move first, and the file shrinks after each step, so compaction needs hardly any free space.
 
-use pinfold_base::disk::Disk;
+use std::sync::Arc;
+
 use pinfold_base::worker::Run;
 
-use super::erasing::{Erased, MOVED_RECORDS};
+use super::erasing::Erased;
+use super::moving::MOVED_RECORDS;
 use super::{Shared, Store, to_the_end};
 use crate::Result;
+use crate::disks::{DataDisk, Status};
 use crate::packs::{CELL_BYTES, Pack, Place, page_down};
 use crate::places::{self, Doomed, PackState};
 
@@ -34,7 +37,7 @@ impl Store {
         let _turn = self.shared.tidying.lock().await;
         // Each step may free the space that an earlier one has lacked, and one bad pack must not hold up the others.
         let mut outcome = self.erase_removed().await.map(drop);
-        outcome = outcome.and(self.finish_sparse_pack().await);
+        outcome = outcome.and(self.finish_sparse_packs().await);
         outcome = outcome.and(self.index_packs(None).await);
         outcome = outcome.and(self.erase_removed().await.map(drop));
 
@@ -47,9 +50,16 @@ impl Store {
     }
 
     async fn compact(&self, pack: u32, run: &mut Run) -> Result<()> {
-        while self.is_sparse(pack, ALLOWED_WASTE_BYTES).await? {
-            let Some(moved) = self.shorten(pack).await? else { break };
-            run.step(moved).await;
+        let shared = &self.shared;
+        match shared.packs.disk(pack) {
+            Some(disk) if !disk.get(Status::takes_blocks) => return Ok(()),
+            Some(disk) => {
+                while self.is_sparse(pack, ALLOWED_WASTE_BYTES).await? {
+                    let Some(moved) = self.shorten(&disk, pack).await? else { break };
+                    run.step(moved).await;
+                }
+            }
+            None => shared.run("forget a pack", shared.forget_pack(pack)).await?,
         }
         let update = sqlx::query("UPDATE packs SET state = 2 WHERE id = ? AND state = 1").bind(pack);
         self.shared.run("write the index", update.execute(&self.shared.database.writer)).await?;
@@ -61,15 +71,17 @@ impl Store {
     pub(super) async fn erase_or_compact(&self, doomed: Doomed) -> Result<Erased> {
         let Doomed { pack, ranges, .. } = doomed;
         let shared = &self.shared;
-        let free_bytes = || Disk::of(&shared.options.folder).map_or(u64::MAX, |disk| disk.free_bytes);
-        let lacks_holes = shared.in_thread(move |shared| shared.packs.lacks_holes(pack));
+        let Some(disk) = shared.packs.disk(pack) else { return self.erase(pack, ranges).await };
+        let free_bytes = || disk.get(Status::free_bytes);
+        let owner = shared.clone();
+        let lacks_holes = async { Ok(disk.run(move |disk| owner.packs.lacks_holes(disk, pack)).await?) };
         if free_bytes() >= ROOM_FOR_NEIGHBOURS_BYTES || !shared.run("erase blocks", lacks_holes).await? {
             return self.erase(pack, ranges).await;
         }
 
-        let store = self.clone();
+        let (store, closed) = (self.clone(), disk.clone());
         let finish = async move {
-            let mut placing = store.shared.placing().await;
+            let mut placing = store.shared.placing(&closed).await;
             if placing.open_id() == Some(pack) {
                 placing.finish_pack().await;
             }
@@ -84,7 +96,7 @@ impl Store {
         let start = ranges.first().map_or(Place::MAX_OFFSET, |range| range.start);
         let mut erased = Erased::default();
         while self.length_of(pack).await? > start {
-            let Some(moved) = self.shorten(pack).await? else { break };
+            let Some(moved) = self.shorten(&disk, pack).await? else { break };
             erased.moved += moved;
         }
 
@@ -98,18 +110,19 @@ impl Store {
     }
 
     async fn length_of(&self, pack: u32) -> Result<u64> {
-        let measuring = self.shared.in_thread(move |shared| measure(shared, pack, Pack::length));
-        self.shared.run("measure a pack", measuring).await
+        self.shared.run("measure a pack", measure(&self.shared, pack, Pack::length)).await
     }
 
-    async fn finish_sparse_pack(&self) -> Result<()> {
+    async fn finish_sparse_packs(&self) -> Result<()> {
         let store = self.clone();
         to_the_end(async move {
-            let mut placing = store.shared.placing().await;
-            if let Some(pack) = placing.open_id()
-                && store.is_sparse(pack, ALLOWED_WASTE_BYTES_WHILE_OPEN).await?
-            {
-                placing.finish_pack().await;
+            for disk in store.shared.disks.all() {
+                let mut placing = store.shared.placing(&disk).await;
+                if let Some(pack) = placing.open_id()
+                    && store.is_sparse(pack, ALLOWED_WASTE_BYTES_WHILE_OPEN).await?
+                {
+                    placing.finish_pack().await;
+                }
             }
             Ok(())
         })
@@ -119,7 +132,7 @@ impl Store {
     async fn is_sparse(&self, pack: u32, allowed_bytes: u64) -> Result<bool> {
         let work = async {
             let live_bytes = places::live_bytes(&mut *self.shared.database.readers.acquire().await?, pack).await?;
-            let used_bytes = self.shared.in_thread(move |shared| measure(shared, pack, Pack::used_bytes)).await?;
+            let used_bytes = measure(&self.shared, pack, Pack::used_bytes).await?;
             Ok(live_bytes == 0 || used_bytes.saturating_sub(live_bytes) > live_bytes / WASTE_DIVISOR + allowed_bytes)
         };
         self.shared.run("measure a pack", work).await
@@ -127,7 +140,7 @@ impl Store {
 
     /// Moves some blocks from the end of a closed pack. Returns their number, or `None` if the pack is gone, or cannot
     /// shrink.
-    async fn shorten(&self, pack: u32) -> Result<Option<u64>> {
+    async fn shorten(&self, disk: &Arc<DataDisk>, pack: u32) -> Result<Option<u64>> {
         let shared = &self.shared;
         let before = self.length_of(pack).await?;
         let work = async {
@@ -136,7 +149,7 @@ impl Store {
             Ok((last, places::end_of_damage(&mut connection, pack).await?))
         };
         let (last, end_of_damage) = shared.run("look up a pack", work).await?;
-        let moving = shared.movable(&last);
+        let moving = shared.movable(disk, &last);
         let start = if moving == last.len() { 0 } else { page_down(last[moving - 1].place.offset) };
         // Moving the blocks before a damaged one would free nothing.
         let start = start.max(end_of_damage);
@@ -145,8 +158,9 @@ impl Store {
         let after = self.length_of(pack).await?;
         if start == 0 && erased.in_the_way == 0 {
             let remove = async {
-                shared.in_thread(move |shared| shared.packs.remove(pack)).await?;
-                sqlx::query("DELETE FROM packs WHERE id = ?").bind(pack).execute(&shared.database.writer).await
+                let owner = shared.clone();
+                disk.run(move |_| owner.packs.remove_file(pack)).await?;
+                shared.forget_pack(pack).await
             };
             shared.run("remove a pack", remove).await?;
             return Ok(None);
@@ -155,7 +169,21 @@ impl Store {
     }
 }
 
+impl Shared {
+    /// Does nothing while a block names one of its records.
+    pub(super) async fn forget_pack(&self, pack: u32) -> sqlx::Result<()> {
+        let delete = "DELETE FROM packs WHERE id = ?1
+            AND NOT EXISTS (SELECT 1 FROM records WHERE place BETWEEN ?1 << 32 AND (?1 << 32) + 0xffffffff)";
+        if sqlx::query(delete).bind(pack).execute(&self.database.writer).await?.rows_affected() > 0 {
+            self.packs.forget(pack);
+        }
+        Ok(())
+    }
+}
+
 /// A pack that has vanished has the size 0.
-fn measure(shared: &Shared, pack: u32, size: impl Fn(&Pack) -> std::io::Result<u64>) -> std::io::Result<u64> {
-    shared.packs.for_reading(pack)?.as_ref().map_or(Ok(0), size)
+async fn measure(shared: &Arc<Shared>, pack: u32, size: fn(&Pack) -> std::io::Result<u64>) -> sqlx::Result<u64> {
+    let Some(disk) = shared.packs.disk(pack) else { return Ok(0) };
+    let shared = shared.clone();
+    Ok(disk.run(move |_| shared.packs.for_reading(pack)?.as_ref().map_or(Ok(0), size)).await?)
 }

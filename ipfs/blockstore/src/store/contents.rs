@@ -161,6 +161,7 @@ impl Store {
 
     /// Whether the DAGs below these roots are whole and held. Waits for pending changes only until they are.
     pub async fn become_whole(&self, roots: &[Cid]) -> Result<bool> {
+        self.mark_below(roots).await?;
         let mut is_settled = false;
         loop {
             let are_whole = self.presence(roots).await?.iter().all(|presence| *presence == Presence::Whole);
@@ -173,6 +174,7 @@ impl Store {
 
     /// Whether all blocks of a finished or unfinished pin count as intact. This does not visit them.
     pub async fn is_whole(&self, pin: &Cid) -> Result<bool> {
+        self.mark_below(&[*pin]).await?;
         self.settle().await?;
         let query = "SELECT ifnull(min(whole), 1) FROM pins
             CROSS JOIN links ON parent = -pins.id CROSS JOIN nodes ON nodes.id = child WHERE cid = ?";

@@ -11,9 +11,10 @@ use pinfold_base::ids::cid_from_bytes;
 use tokio::sync::Notify;
 
 use super::homes::{Home, HomeReader, Suspect};
-use super::{Shared, Store, consistency};
+use super::{Store, consistency};
 use crate::Result;
-use crate::graph::Node;
+use crate::disks::Status;
+use crate::graph::{Damage, Node};
 use crate::key::Key;
 
 /// Maximum number of damaged blocks on a working disk. If there are more, the whole disk may be failing.
@@ -38,9 +39,21 @@ impl Store {
             let mut needed = 0;
             for id in ids {
                 let Some(block) = writing.block(id).filter(|block| block.size.is_some()) else { continue };
+                let disk = self.shared.disk_with(&block);
+                // The failure of a whole disk says nothing about its blocks.
+                let is_readable = disk.as_ref().is_some_and(|disk| disk.get(Status::is_readable));
+                if !is_readable && (block.damage == Damage::Away || self.shared.note_if_away(&block)) {
+                    if block.damage == Damage::None {
+                        writing.change_data(id, |block| block.damage = Damage::Away);
+                    }
+                    continue;
+                }
                 stored += 1;
-                needed += u64::from(block.holds > 0 && !block.is_damaged);
-                writing.change_data(id, |block| block.is_damaged = true);
+                if block.damage != Damage::Found {
+                    needed += u64::from(block.holds > 0);
+                    disk.inspect(|disk| disk.change(|status| status.saved.errors += 1));
+                }
+                writing.change_data(id, |block| block.damage = Damage::Found);
             }
             self.shared.commit(writing).await?;
             Ok((stored, needed))
@@ -87,9 +100,9 @@ impl Store {
         self.shared.has_unrecorded_damage.load(Ordering::Relaxed)
     }
 
-    /// Whether any block is known to be damaged.
+    /// Whether any block is known to be damaged, or may have lost its disk.
     pub fn has_damage(&self) -> bool {
-        self.shared.totals.lock().damaged > 0
+        self.shared.totals.lock().damaged > 0 || self.shared.may_have_away()
     }
 
     /// Whether so many blocks are damaged that the whole disk may be failing.
@@ -122,7 +135,7 @@ impl Store {
     /// Returns at most `limit` needed blocks that are damaged, with their positions. They follow the position `after`.
     pub async fn damaged_after(&self, after: i64, limit: u32) -> Result<Vec<(i64, Cid)>> {
         let query = "SELECT b.id, max(n.id), hash FROM blocks b INDEXED BY damage CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7
-            WHERE damaged AND b.id > ? AND n.needed GROUP BY b.id ORDER BY b.id LIMIT +?";
+            WHERE damaged AND damaged != 2 AND b.id > ? AND n.needed GROUP BY b.id ORDER BY b.id LIMIT +?";
         let query = sqlx::query_as(query).bind(after).bind(limit).fetch_all(&self.shared.database.readers);
         let rows: Vec<(i64, i64, Vec<u8>)> = self.shared.run("list damaged blocks", query).await?;
         Ok(rows.into_iter().filter_map(|(block, node, hash)| Some((block, Node::cid(node, hash)?))).collect())
@@ -140,8 +153,12 @@ impl Store {
 
     /// Like [`damaged_pins`](Store::damaged_pins), but returns those that it can name in any case.
     pub async fn recorded_damaged_pins(&self) -> Result<Vec<Cid>> {
+        if self.shared.totals.lock().damaged == 0 {
+            return Ok(Vec::new());
+        }
         let query = "WITH RECURSIVE above (id) AS (
-                SELECT n.id FROM blocks b INDEXED BY damage CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7 WHERE damaged AND needed
+                SELECT n.id FROM blocks b INDEXED BY damage CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7
+                    WHERE damaged AND damaged != 2 AND needed
                 UNION SELECT parent FROM above CROSS JOIN links ON child = above.id)
             SELECT cid FROM above CROSS JOIN pins ON pins.id = -above.id WHERE mode > 0 LIMIT +?";
         let query = sqlx::query_scalar(query).bind(MAX_LISTED_PINS as i64).fetch_all(&self.shared.database.readers);
@@ -169,7 +186,9 @@ impl Store {
             WHERE id BETWEEN ? AND ? AND size IS NOT NULL AND small IS NULL AND NOT damaged";
         let rows: Vec<Columns> = sqlx::query_as(query).bind(first_id).bind(last_id).fetch_all(readers).await?;
         let count = rows.len() as u64;
-        let missing = self.shared.in_thread(move |shared| missing_files(shared, rows)).await?;
+        let blocks = rows.into_iter().map(|(hash, place, size)| (Key::from_bytes(hash), Home::of(place, size, None)));
+        let missing = self.shared.read_each(blocks.collect(), |(_, home)| home, missing_file).await?;
+        let missing = missing.into_iter().flatten().flatten().collect();
         Ok(Some(Searched { last_id, files: count, missing }))
     }
 }
@@ -184,14 +203,7 @@ struct Searched {
 /// The hash, the place and the size of a block.
 type Columns = (Vec<u8>, Option<i64>, Option<u64>);
 
-fn missing_files(shared: &Shared, rows: Vec<Columns>) -> io::Result<Vec<Suspect>> {
-    let mut reader = HomeReader::new(shared);
-    let mut missing = Vec::new();
-    for (hash, place, size) in rows {
-        let (key, home) = (Key::from_bytes(hash), Home::of(place, size, None));
-        if !reader.has(&key, &home)? {
-            missing.push(Suspect { key, place: home.place(), reason: "its file has vanished".to_owned() });
-        }
-    }
-    Ok(missing)
+fn missing_file(reader: &mut HomeReader<'_>, (key, home): (Key, Home)) -> io::Result<Option<Suspect>> {
+    let is_missing = !reader.has(&key, &home)?;
+    Ok(is_missing.then(|| Suspect { key, place: home.place(), reason: "its file has vanished".to_owned() }))
 }

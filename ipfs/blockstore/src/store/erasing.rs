@@ -6,21 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::appending::Placing;
-use super::homes::{self, Home, HomeReader};
-use super::{Shared, Store, checksums, to_the_end};
+use super::moving::{MOVED_RECORDS, Moving};
+use super::{Shared, Store, homes, to_the_end};
 use crate::database::contradiction;
-use crate::files::Found;
-use crate::graph::list;
-use crate::key::{Checksum, Key};
-use crate::packs::{CELL_BYTES, NewRecord, PAGE_BYTES, Place};
+use crate::disks::{DataDisk, Status};
+use crate::packs::{CELL_BYTES, PAGE_BYTES, Place};
 use crate::places::{self, Record};
-use crate::{Result, StoreError};
+use crate::{Result, StoreError, reserve};
 
-/// Approximate limits on the records that move in one transaction. On a nearly full disk, they must fit into the
-/// reserve.
-const MOVED_BYTES: u64 = 8 * 1024 * 1024;
-const MOVED_BYTES_ON_FULL_DISK: u64 = 512 * 1024;
-pub(super) const MOVED_RECORDS: usize = 2048;
 /// Maximum number of times that ranges grow by the pages of their neighbours. A cell has fewer pages.
 const MAX_WIDENINGS: u64 = 2 * CELL_BYTES / PAGE_BYTES + 2;
 
@@ -32,14 +25,6 @@ pub struct Erased {
     pub in_the_way: usize,
 }
 
-/// A block that has to move.
-struct Neighbour {
-    record: Record,
-    key: Key,
-    size: u64,
-    checksum: Option<Checksum>,
-}
-
 impl Store {
     /// Erases what has been removed, also before a crash. When this returns, that is on disk. If a pack fails, this
     /// goes on with the others. What stays causes a [`warning`](Store::warning).
@@ -48,11 +33,17 @@ impl Store {
         let mut total = Erased::default();
         let mut outcome = Ok(());
         let mut after = i64::MIN;
+        let mut waiting = None;
         // A rebuild does not know all neighbours yet.
         while !self.is_rebuilding() {
             let work = async { places::doomed_after(&mut *self.shared.database.writer.acquire().await?, after).await };
             let Some(doomed) = self.shared.run("list removed blocks", work).await? else { break };
             after = doomed.last;
+            if let Some(failure) = self.shared.packs.disk(doomed.pack).and_then(|disk| disk.status().failure) {
+                after = Place { pack: doomed.pack, offset: Place::MAX_OFFSET }.number().max(after);
+                waiting = Some(failure.folder);
+                continue;
+            }
             match self.erase_or_compact(doomed).await {
                 Ok(erased) => {
                     total.moved += erased.moved;
@@ -68,20 +59,26 @@ impl Store {
             Ok(()) if total.in_the_way > 0 => {
                 Some("they go when the damaged blocks beside them are repaired, or unpinned and collected".to_owned())
             }
-            Ok(()) => None,
+            Ok(()) => waiting.map(|folder| format!("they go when the disk with {} works again", folder.display())),
         };
         outcome.map(|()| total)
     }
 
     /// Erases pages of a pack, after their blocks have moved.
     pub(super) async fn erase(&self, pack: u32, ranges: Vec<Range<u64>>) -> Result<Erased> {
+        let Some(disk) = self.shared.packs.disk(pack) else {
+            // Its disk has been removed.
+            let work =
+                async { places::erased(&mut *self.shared.database.writer.acquire().await?, pack, &ranges).await };
+            return self.shared.run("erase blocks", work).await.map(|()| Erased::default());
+        };
         let store = self.clone();
         to_the_end(async move {
-            let mut placing = store.shared.placing().await;
+            let _turn = disk.erasing.lock().await;
             loop {
                 let mut has_freed = false;
-                match store.erase_once(&mut placing, pack, ranges.clone(), &mut has_freed).await {
-                    Err(StoreError::DiskFull(_)) if has_freed || store.use_reserve() => {}
+                match store.erase_once(&disk, pack, ranges.clone(), &mut has_freed).await {
+                    Err(StoreError::DiskFull(_)) if has_freed || free_reserve(&disk).await || store.use_reserve() => {}
                     erased => return erased,
                 }
             }
@@ -92,7 +89,7 @@ impl Store {
     /// Sets `has_freed` if a further attempt would have more room and less to do.
     async fn erase_once(
         &self,
-        placing: &mut Placing<'_>,
+        disk: &Arc<DataDisk>,
         pack: u32,
         ranges: Vec<Range<u64>>,
         has_freed: &mut bool,
@@ -103,68 +100,38 @@ impl Store {
         let mut moving = Ok(());
         let mut left = neighbours.as_slice();
         while moving.is_ok() && !left.is_empty() {
-            let (some, rest) = left.split_at(shared.movable(left));
+            let (some, rest) = left.split_at(shared.movable(disk, left));
             left = rest;
-            moving = self.move_records(placing, some).await.map(|moved| erased.moved += moved);
+            moving = self.move_neighbours(disk, some).await.map(|moved| erased.moved += moved);
         }
 
         // Even after a failure, some pages may be free.
         let work = async {
+            let mut placing = shared.placing(disk).await;
             let staying = places::overlapping(&mut *shared.database.writer.acquire().await?, pack, &ranges).await?;
             erased.in_the_way = staying.len();
-            erase_free(shared, placing, pack, places::without(&ranges, &staying)).await
+            erase_free(shared, disk, &mut placing, pack, places::without(&ranges, &staying)).await
         };
         shared.run("erase blocks", work).await?;
         *has_freed = erased.moved > 0;
         moving.map(|()| erased)
     }
 
-    /// Returns how many of the blocks are intact, and have moved.
-    async fn move_records(&self, placing: &mut Placing<'_>, records: &[Record]) -> Result<u64> {
-        let shared = &self.shared;
-        let neighbours = shared.run("look up blocks", neighbours(shared, records)).await?;
-        let reading = shared.in_thread(move |shared| {
-            let mut reader = HomeReader::new(shared);
-            let read = |neighbour: Neighbour| {
-                let cid = neighbour.key.to_cid().ok_or(std::io::ErrorKind::InvalidData)?;
-                let data =
-                    reader.read(&neighbour.key, Home::Pack { place: neighbour.record.place, size: neighbour.size });
-                Ok((Found::of(&cid, data, neighbour.checksum)?, neighbour))
-            };
-            neighbours.into_iter().map(read).collect::<std::io::Result<Vec<_>>>()
-        });
-
-        let mut old = Vec::new();
-        let mut copies = Vec::new();
-        let mut damaged = Vec::new();
-        for (found, Neighbour { record, key, .. }) in shared.run("read blocks", reading).await? {
-            match found {
-                Found::Intact(block) => {
-                    old.push(record);
-                    copies.push(NewRecord { checksum: key.checksum(block.data()), key, data: block.into_data() });
-                }
-                Found::Absent => damaged.push((key, "its data has vanished".to_owned())),
-                Found::Damaged(reason) => damaged.push((key, reason)),
-            }
+    /// They stay on their disk, unless that is leaving. Damaged blocks do not move.
+    async fn move_neighbours(&self, disk: &Arc<DataDisk>, records: &[Record]) -> Result<u64> {
+        let mut blocks = self.shared.run("look up blocks", Moving::of_records(&self.shared, records)).await?;
+        blocks.retain(|block| !block.is_damaged);
+        if disk.get(Status::takes_blocks) {
+            return self.move_to(blocks, disk).await;
         }
-        self.mark_damaged(damaged).await?;
-        shared.run("move blocks", write_copies(shared, placing, &old, copies)).await?;
-        Ok(old.len() as u64)
+        let other = self.shared.disk_for_moved(blocks.iter().map(|block| block.size).sum(), None)?;
+        self.move_to(blocks, &other).await
     }
 }
 
-impl Shared {
-    /// How many of the first records may move in one transaction.
-    pub(super) fn movable(&self, records: &[Record]) -> usize {
-        let max_bytes = if self.database.is_nearly_full() { MOVED_BYTES_ON_FULL_DISK } else { MOVED_BYTES };
-        let mut bytes: u64 = 0;
-        let fits = |record: &&Record| {
-            let is_below = bytes < max_bytes;
-            bytes = bytes.saturating_add(record.length);
-            is_below
-        };
-        records.iter().take(MOVED_RECORDS).take_while(fits).count()
-    }
+/// Returns whether the disk had a reserve.
+async fn free_reserve(disk: &Arc<DataDisk>) -> bool {
+    disk.run(|disk| Ok(reserve::free(&disk.folder()))).await.unwrap_or(false)
 }
 
 /// Returns the records that have bytes in the ranges, and the ranges with all their pages.
@@ -186,55 +153,10 @@ async fn widen(
     Ok((ranges, records))
 }
 
-/// Leaves out the blocks that are known to be damaged.
-async fn neighbours(shared: &Shared, records: &[Record]) -> sqlx::Result<Vec<Neighbour>> {
-    type Columns = (Option<i64>, Vec<u8>, Option<u64>, bool, Option<Vec<u8>>);
-    let query = "SELECT b.place, b.hash, b.size, b.damaged, CAST(b.checksum AS BLOB)
-        FROM json_each(?) j CROSS JOIN blocks b ON b.id = j.value ORDER BY j.key";
-    let ids = list(&Vec::from_iter(records.iter().map(|record| record.block)));
-    let rows: Vec<Columns> = sqlx::query_as(query).bind(ids).fetch_all(&shared.database.writer).await?;
-    if rows.len() != records.len() {
-        return Err(contradiction("a record has no block"));
-    }
-
-    let mut neighbours = Vec::new();
-    for (record, (place, hash, size, is_damaged, checksum)) in records.iter().zip(rows) {
-        let key = Key::from_bytes(hash);
-        let size = size.filter(|_| place == Some(record.place.number()) && key.to_cid().is_some());
-        let size = size.ok_or_else(|| contradiction("a record and its block disagree"))?;
-        if !is_damaged {
-            neighbours.push(Neighbour { record: *record, key, size, checksum: checksums::of_column(checksum) });
-        }
-    }
-    Ok(neighbours)
-}
-
-async fn write_copies(
-    shared: &Shared,
-    placing: &mut Placing<'_>,
-    old: &[Record],
-    copies: Vec<NewRecord>,
-) -> sqlx::Result<()> {
-    let appended = placing.append(copies, Vec::new()).await?;
-    let Some(end) = appended.end() else { return Ok(()) };
-    let moved = |(old, (place, length)): (&Record, &(Place, u64))| Record { place: *place, length: *length, ..*old };
-    let new: Vec<Record> = old.iter().zip(&appended.records).map(moved).collect();
-
-    let mut writing = shared.begin().await?;
-    places::doom(&mut writing, &Vec::from_iter(old.iter().map(|record| record.place))).await?;
-    places::add(&mut writing, &shared.packs, end.pack, &new, Some(end.offset)).await?;
-    writing.load(Vec::from_iter(new.iter().map(|record| record.block))).await?;
-    for record in &new {
-        writing.change_block(record.block, |block| block.place = Some(record.place.number()));
-    }
-    shared.commit_unsynced(writing).await?;
-    placing.go_on_after(appended);
-    Ok(())
-}
-
 /// Erases pages in which the table `records` has nothing.
 async fn erase_free(
     shared: &Arc<Shared>,
+    disk: &Arc<DataDisk>,
     placing: &mut Placing<'_>,
     pack: u32,
     ranges: Vec<Range<u64>>,
@@ -242,23 +164,25 @@ async fn erase_free(
     if ranges.is_empty() {
         return Ok(());
     }
-    check_unnamed(shared, pack, &ranges).await?;
+    check_unnamed(shared, disk, pack, &ranges).await?;
     // After a power cut, the index must not name these pages either.
     shared.database.sync().await?;
 
     let open = placing.open.take_if(|open| open.end().pack == pack);
     let pages = ranges.clone();
-    let erasing = shared.in_thread(move |shared| match open {
-        Some(mut open) => {
-            open.erase(&pages, &shared.packs.has_holes)?;
-            Ok(Some(open))
-        }
-        None => {
-            if let Some(closed) = shared.packs.for_erasing(pack)? {
-                closed.erase_closed(&pages, &shared.packs.has_holes)?;
+    let owner = shared.clone();
+    let erasing = disk.run(move |disk| {
+        let open = match open {
+            Some(mut open) => open.erase(&pages, &disk.has_holes).map(|()| Some(open))?,
+            None => {
+                if let Some(closed) = owner.packs.for_erasing(pack)? {
+                    closed.erase_closed(&pages, &disk.has_holes)?;
+                }
+                None
             }
-            Ok(None)
-        }
+        };
+        disk.measure();
+        Ok(open)
     });
     if let Some(open) = erasing.await? {
         *placing.open = Some(open);
@@ -270,10 +194,15 @@ async fn erase_free(
 }
 
 /// SQLite has no checksums, so the pack itself is asked too: fails if a block names one of its records in the ranges.
-async fn check_unnamed(shared: &Arc<Shared>, pack: u32, ranges: &[Range<u64>]) -> sqlx::Result<()> {
-    let ranges = ranges.to_vec();
-    let scanning = shared.in_thread(move |shared| {
-        let Some(file) = shared.packs.for_reading(pack)? else { return Ok(Vec::new()) };
+async fn check_unnamed(
+    shared: &Arc<Shared>,
+    disk: &Arc<DataDisk>,
+    pack: u32,
+    ranges: &[Range<u64>],
+) -> sqlx::Result<()> {
+    let (owner, ranges) = (shared.clone(), ranges.to_vec());
+    let scanning = disk.run(move |_| {
+        let Some(file) = owner.packs.for_reading(pack)? else { return Ok(Vec::new()) };
         let mut entries = Vec::new();
         for range in ranges {
             // A small record may begin in an earlier page of its cell.

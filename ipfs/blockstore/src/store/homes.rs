@@ -1,13 +1,17 @@
 //! Finds the data of a block, wherever its format has put it.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 use sqlx::SqliteConnection;
 
 use super::{Shared, Store};
 use crate::Result;
+use crate::disks::trial::is_of_disk;
+use crate::disks::{DataDisk, Status};
 use crate::files::{BlockFiles, is_shortage};
-use crate::graph::from_json;
+use crate::graph::{BlockRow, from_json};
 use crate::key::Key;
 use crate::lookup::{block_id, key_list};
 use crate::packs::{PackReader, Place};
@@ -45,13 +49,13 @@ impl Home {
 
 /// Does blocking I/O.
 pub(super) struct HomeReader<'a> {
-    files: &'a BlockFiles,
+    files: Option<BlockFiles>,
     packs: PackReader<'a>,
 }
 
 impl HomeReader<'_> {
     pub fn new(shared: &Shared) -> HomeReader<'_> {
-        HomeReader { files: &shared.files, packs: PackReader::new(&shared.packs) }
+        HomeReader { files: shared.disks.with_files().map(|disk| disk.files()), packs: PackReader::new(&shared.packs) }
     }
 
     /// Returns the data unchecked, or `None` if there is none.
@@ -59,7 +63,7 @@ impl HomeReader<'_> {
         match home {
             Home::Pack { place, size } => self.packs.read(place, key, size),
             Home::Row(data) => Ok(Some(data)),
-            Home::File => self.files.read(key),
+            Home::File => self.files.as_ref().map_or(Ok(None), |files| files.read(key)),
         }
     }
 
@@ -76,7 +80,87 @@ impl HomeReader<'_> {
         match home {
             Home::Pack { place, size } => self.packs.has(*place, key, *size),
             Home::Row(_) => Ok(true),
-            Home::File => Ok(self.files.size(key)?.is_some()),
+            Home::File => self.files.as_ref().map_or(Ok(false), |files| Ok(files.size(key)?.is_some())),
+        }
+    }
+}
+
+impl Shared {
+    /// `None` for a row, and if the disk has been removed.
+    pub(super) fn disk_at(&self, home: &Home) -> Option<Arc<DataDisk>> {
+        match home {
+            Home::Pack { place, .. } => self.packs.disk(place.pack),
+            Home::Row(_) => None,
+            Home::File => self.disks.with_files(),
+        }
+    }
+
+    pub(super) fn disk_with(&self, block: &BlockRow) -> Option<Arc<DataDisk>> {
+        let home = Home::of(block.place, block.size, block.small.map(|_| Vec::new()));
+        self.disk_at(&home)
+    }
+
+    /// Calls `work` for each item on a thread of its disk, in order. An item gets `None` if its disk cannot be read.
+    pub(super) async fn read_each<T, R>(
+        self: &Arc<Self>,
+        items: Vec<T>,
+        home: fn(&T) -> &Home,
+        work: impl Fn(&mut HomeReader<'_>, T) -> io::Result<R> + Clone + Send + 'static,
+    ) -> sqlx::Result<Vec<Option<R>>>
+    where
+        T: Send + 'static,
+        R: Send + 'static,
+    {
+        let mut results: Vec<Option<R>> = items.iter().map(|_| None).collect();
+        for (disk, items) in self.by_disk(items.into_iter().enumerate().collect(), |(_, item)| home(item)) {
+            let work = work.clone();
+            let all = move |shared: &Shared| {
+                let mut reader = HomeReader::new(shared);
+                items.into_iter().map(|(at, item)| Ok((at, work(&mut reader, item)?))).collect::<io::Result<Vec<_>>>()
+            };
+            for (at, result) in self.on_disk(disk.as_ref(), all).await?.unwrap_or_default() {
+                results[at] = Some(result);
+            }
+        }
+        Ok(results)
+    }
+
+    /// Sorts items by their disks, and keeps their order.
+    pub(super) fn by_disk<T>(&self, items: Vec<T>, home: impl Fn(&T) -> &Home) -> Vec<(Option<Arc<DataDisk>>, Vec<T>)> {
+        if let Some(disk) = self.disks.plain().filter(|_| !items.is_empty()) {
+            return vec![(Some(disk), items)];
+        }
+        let mut groups = BTreeMap::<Option<i64>, (Option<Arc<DataDisk>>, Vec<T>)>::new();
+        for item in items {
+            let disk = self.disk_at(home(&item));
+            groups.entry(disk.as_ref().map(|disk| disk.id)).or_insert((disk, Vec::new())).1.push(item);
+        }
+        groups.into_values().collect()
+    }
+
+    /// Runs blocking work on a thread of a disk, or on any if it needs no disk. `None` if the disk cannot be read.
+    pub(super) async fn on_disk<R: Send + 'static>(
+        self: &Arc<Self>,
+        disk: Option<&Arc<DataDisk>>,
+        work: impl FnOnce(&Shared) -> io::Result<R> + Send + 'static,
+    ) -> sqlx::Result<Option<R>> {
+        let Some(disk) = disk else { return self.in_thread(work).await.map(Some) };
+        let shared = self.clone();
+        match disk.run(move |_| work(&shared)).await {
+            Ok(result) => Ok(Some(result)),
+            Err(error) => {
+                if is_of_disk(&error) {
+                    disk.wait_for_trial().await;
+                }
+                if disk.get(Status::is_readable) { Err(error.into()) } else { Ok(None) }
+            }
+        }
+    }
+
+    /// Deletes files whose blocks have other homes now. A file that stays is removed by the next scrub.
+    pub(super) async fn remove_files(&self, keys: Vec<Key>) {
+        if !keys.is_empty() {
+            let _ = self.on_files(move |files| files.remove(&keys)).await;
         }
     }
 }
@@ -103,10 +187,18 @@ pub(super) async fn places_of<'a>(
 
 impl Store {
     /// Leaves out the blocks that have moved or gone since their places were read. Readers take no lock, so they may
-    /// find such a place erased.
+    /// find such a place erased. If a whole disk is to blame, that is known when this returns.
     pub(super) async fn without_moved(&self, suspects: Vec<Suspect>) -> Result<Vec<(Key, String)>> {
         if suspects.is_empty() {
             return Ok(Vec::new());
+        }
+        let homes = suspects.iter().map(|suspect| Home::of(suspect.place.map(Place::number), Some(0), None)).collect();
+        for (disk, _) in self.shared.by_disk(homes, |home| home) {
+            if let Some(disk) = disk
+                && disk.run(DataDisk::check_presence).await.is_err()
+            {
+                disk.wait_for_trial().await;
+            }
         }
         let work = async {
             let mut connection = self.shared.database.readers.acquire().await?;

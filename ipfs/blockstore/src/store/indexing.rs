@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use pinfold_base::Cid;
@@ -11,8 +12,9 @@ use pinfold_base::worker::Run;
 use serde_json::json;
 
 use super::{Shared, Store, holds};
+use crate::disks::{DataDisk, Status};
 use crate::files::{Found, MAX_SMALL_BYTES, is_shortage, is_unreadable};
-use crate::graph::RESCUED_AT;
+use crate::graph::{Damage, RESCUED_AT};
 use crate::key::Key;
 use crate::lookup::block_id;
 use crate::packs::record::{Entry, HoldRecord};
@@ -46,9 +48,17 @@ impl Store {
     /// Indexes and closes all packs that take no more records.
     pub(super) async fn index_packs(&self, mut run: Option<&mut Run>) -> Result<()> {
         let _turn = self.shared.indexing.lock().await;
+        let mut outcome = Ok(());
         for (pack, indexed) in self.shared.run("list packs", self.unclosed_packs()).await? {
-            self.index_pack(pack, indexed.map_or(Part::All, Part::Tail), run.as_deref_mut()).await?;
+            let indexed = self.index_pack(pack, indexed.map_or(Part::All, Part::Tail), run.as_deref_mut()).await;
+            // One bad disk must not hold up the others.
+            if self.is_plain() || matches!(indexed, Err(StoreError::Closed(_))) {
+                indexed?;
+            } else {
+                outcome = outcome.and(indexed);
+            }
         }
+        outcome?;
         self.shared.has_unindexed_packs.store(false, Ordering::Relaxed);
         self.shared.replay.lock().finish();
         Ok(())
@@ -63,31 +73,44 @@ impl Store {
         Ok(())
     }
 
-    /// Each pack comes with the offset up to which it is indexed, if this index has seen it being written.
+    /// Each pack comes with the offset up to which it is indexed, if this index has seen it being written. Those of a disk
+    /// that cannot be read wait for its return.
     pub(super) async fn unclosed_packs(&self) -> sqlx::Result<BTreeMap<u32, Option<u64>>> {
-        let placing = self.shared.placing().await;
-        let mut packs: BTreeMap<u32, Option<u64>> = self.shared.packs.ids().into_iter().map(|id| (id, None)).collect();
-        let query = sqlx::query_as("SELECT id, indexed, state FROM packs");
-        let rows: Vec<(u32, Option<u64>, u8)> = query.fetch_all(&self.shared.database.writer).await?;
-        for (id, indexed, state) in rows {
-            if state == 0 {
-                packs.insert(id, indexed);
-            } else {
-                packs.remove(&id);
+        let mut packs = BTreeMap::new();
+        for disk in self.shared.disks.all().iter().filter(|disk| disk.get(Status::is_readable)) {
+            let placing = self.shared.placing(disk).await;
+            packs.extend(self.shared.packs.listed_on(disk).into_iter().map(|id| (id, None)));
+            let query = sqlx::query_as("SELECT id, indexed, state FROM packs WHERE disk = ?").bind(disk.id);
+            let rows: Vec<(u32, Option<u64>, u8)> = query.fetch_all(&self.shared.database.writer).await?;
+            for (id, indexed, state) in rows {
+                if state == 0 {
+                    packs.insert(id, indexed);
+                } else {
+                    packs.remove(&id);
+                }
             }
+            packs.retain(|id, _| Some(*id) != placing.open_id());
         }
-        packs.retain(|id, _| Some(*id) != placing.open_id());
         Ok(packs)
     }
 
     async fn index_pack(&self, pack: u32, part: Part, mut run: Option<&mut Run>) -> Result<()> {
-        let reading = self.shared.in_thread(move |shared| match read_contents(shared, pack, part) {
-            Err(error) if is_unreadable(&error) => Ok(Contents { has_unreadable: true, ..Contents::default() }),
-            read => read,
-        });
-        let mut contents = self.shared.run("read a pack", reading).await?;
+        let Some(disk) = self.shared.packs.disk(pack) else { return Ok(()) };
+        let reading = async {
+            let owner = self.shared.clone();
+            match disk.run(move |disk| read_contents(&owner, disk, pack, part)).await {
+                Err(error) if is_unreadable(&error) => {
+                    disk.wait_for_trial().await;
+                    let is_readable = disk.get(Status::is_readable);
+                    Ok(is_readable.then(|| Contents { has_unreadable: true, ..Contents::default() }))
+                }
+                Err(_) if !disk.get(Status::is_readable) => Ok(None),
+                read => Ok(Some(read?)),
+            }
+        };
+        let Some(mut contents) = self.shared.run("read a pack", reading).await? else { return Ok(()) };
         for entries in contents.blocks.chunks(AT_ONCE) {
-            for twin in self.shared.run("index a pack", self.add_rows(pack, entries, part)).await? {
+            for twin in self.shared.run("index a pack", self.add_rows(&disk, pack, entries, part)).await? {
                 if self.is_spare(pack, &twin).await? {
                     contents.waste.push(twin.offset..twin.end());
                 } else {
@@ -114,10 +137,19 @@ impl Store {
     }
 
     /// Returns the entries whose blocks the store has elsewhere.
-    async fn add_rows(&self, pack: u32, entries: &[Entry], part: Part) -> sqlx::Result<Vec<Entry>> {
+    async fn add_rows(
+        &self,
+        disk: &Arc<DataDisk>,
+        pack: u32,
+        entries: &[Entry],
+        part: Part,
+    ) -> sqlx::Result<Vec<Entry>> {
         let place_of = |entry: &Entry| Place { pack, offset: entry.offset };
-        let _placing = self.shared.placing().await;
+        let _placing = self.shared.placing(disk).await;
         let mut writing = self.shared.begin().await?;
+        if !disk.get(Status::counts) {
+            return Err(disk.get(Status::error).into());
+        }
         let query = concat!(
             "SELECT b.size IS NOT NULL, EXISTS (SELECT 1 FROM records WHERE place = j.value ->> 1)
                 OR EXISTS (SELECT 1 FROM doomed WHERE place = j.value ->> 1)
@@ -159,7 +191,7 @@ impl Store {
                 block.size = Some(header.data_bytes.into());
                 block.place = Some(place_of(entry).number());
                 block.checksum = Some(header.checksum).filter(|_| header.data_bytes as usize > MAX_SMALL_BYTES);
-                block.is_damaged = false;
+                block.damage = Damage::None;
                 block.released_at = if block.holds == 0 { released_at } else { 0 };
                 block.is_removed = block.holds == 0 && is_removed;
             });
@@ -179,12 +211,12 @@ impl Store {
         if self.get(&cid).await?.is_some() {
             return Ok(true);
         }
-        let twin = twin.clone();
-        let reading = self.shared.in_thread(move |shared| {
+        let (twin, disk) = (twin.clone(), self.shared.packs.disk(pack));
+        let reading = self.shared.on_disk(disk.as_ref(), move |shared| {
             let data = shared.packs.for_reading(pack)?.map_or(Ok(None), |file| read_data(&file, &twin));
             Found::of(&cid, data, None)
         });
-        let Found::Intact(block) = self.shared.run("read a block", reading).await? else { return Ok(false) };
+        let Some(Found::Intact(block)) = self.shared.run("read a block", reading).await? else { return Ok(false) };
         match self.confirm(vec![block]).await?.on_disk().await {
             Err(StoreError::DiskFull(_)) => Ok(false),
             stored => stored.map(|()| true),
@@ -196,14 +228,20 @@ fn read_data(file: &Pack, entry: &Entry) -> io::Result<Option<Vec<u8>>> {
     file.read(entry.offset, &entry.header.key, entry.header.data_bytes.into())
 }
 
-fn read_contents(shared: &Shared, pack: u32, part: Part) -> io::Result<Contents> {
-    let Some(file) = shared.packs.for_reading(pack)? else { return Ok(Contents::default()) };
+fn read_contents(shared: &Shared, disk: &DataDisk, pack: u32, part: Part) -> io::Result<Contents> {
+    let Some(file) = shared.packs.for_reading(pack)? else {
+        return disk.check_presence().map(|()| Contents::default());
+    };
     let start = match part {
         Part::Tail(start) => start,
         Part::All => 0,
     };
     // The index never names bytes that are not on disk.
-    file.forget_unwritten(start)?;
+    if disk.get(Status::is_writable) {
+        file.forget_unwritten(start)?;
+    } else {
+        file.forget_cached(start);
+    }
     if let Part::All = part
         && let Some(blocks) = file.table()?
     {

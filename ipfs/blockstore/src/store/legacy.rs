@@ -16,7 +16,7 @@ use super::arrivals::Origin;
 use super::{Adoption, Shared, Store};
 use crate::Result;
 use crate::database::{is_damage_of_unchecked, set, setting};
-use crate::files::{BLOCKS, BlockFiles, present};
+use crate::files::{BLOCKS, BlockFiles, has_entries, present};
 use crate::graph::RESCUED_AT;
 use crate::key::Key;
 
@@ -41,7 +41,7 @@ pub(super) async fn take_over(shared: &Arc<Shared>) -> Result<()> {
         let is_imported = format == Some(1) && import(shared, &mut connection, &folder.join(INDEX)).await?;
         if !is_imported && (format == Some(1) || setting(&mut connection, IS_SET_UP).await? == 0) {
             let has_old_database = !shared.old_databases.lock().is_empty();
-            let has_blocks = !shared.packs.ids().is_empty() || fs::read_dir(folder.join(BLOCKS))?.next().is_some();
+            let has_blocks = shared.packs.has_listed() || shared.has_orphans() || has_entries(&folder.join(BLOCKS))?;
             if format.is_some() || has_old_database || has_blocks {
                 tracing::error!(
                     "the index of the embedded node is lost or damaged; rebuilding it from what is on the disk"
@@ -57,7 +57,7 @@ pub(super) async fn take_over(shared: &Arc<Shared>) -> Result<()> {
         if format != Some(2) {
             shared.database.sync().await?;
             let old = folder.clone();
-            shared.blocking(move |files| tidy(&old, files)).await?;
+            shared.in_thread(move |_| tidy(&old)).await?;
             leave_notice(&folder).await?;
         }
         Ok(())
@@ -109,7 +109,8 @@ async fn import(shared: &Shared, connection: &mut SqliteConnection, path: &Path)
 }
 
 /// Puts the files back that format 1 had moved aside as damaged: the disk may be able to read them again.
-fn tidy(folder: &Path, files: &BlockFiles) -> io::Result<()> {
+fn tidy(folder: &Path) -> io::Result<()> {
+    let files = BlockFiles::of(folder);
     let damaged = folder.join("damaged");
     for entry in present(fs::read_dir(&damaged))?.into_iter().flatten() {
         let entry = entry?;
@@ -148,7 +149,7 @@ impl Store {
         let folder = self.shared.options.folder.join("journal");
         let origin = Origin::Adopted(self.adopted_at());
         for path in self.shared.run("list journals", async { Ok(list_journals(&folder)?) }).await? {
-            let blocks = self.shared.run("read a journal", self.shared.blocking(|_| read_journal(path))).await?;
+            let blocks = self.shared.run("read a journal", self.shared.in_thread(|_| read_journal(path))).await?;
             let mut queued = Vec::new();
             for group in blocks.chunks(GROUP_BLOCKS) {
                 queued.push(self.enqueue_from(group.to_vec(), origin.clone()).await?);

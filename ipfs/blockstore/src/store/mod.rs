@@ -11,6 +11,7 @@ mod compaction;
 mod consistency;
 mod contents;
 mod damage;
+mod disks;
 mod erasing;
 mod hashing;
 mod holders;
@@ -18,6 +19,7 @@ mod holds;
 mod homes;
 mod indexing;
 mod legacy;
+mod moving;
 mod neighbours;
 mod old_rows;
 mod pins;
@@ -35,20 +37,20 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pinfold_base::shutdown::Shutdown;
 use pinfold_base::tasks::finite;
-use sqlx::SqliteConnection;
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Notify, mpsc};
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::adoption::Adoption;
 pub use self::collection::{Collected, Cutoff, Rescued};
 pub use self::contents::{Contents, QUICK_LINKS};
+pub use self::disks::{Awaited, DiskEvents, DiskReport, Removal};
 pub use self::erasing::Erased;
 pub use self::holders::Holders;
 pub use self::holds::{Hold, Holding, KeptSizes, OpenHold, Stage, UnfinishedUpload, UnpinnedSums};
@@ -56,17 +58,17 @@ pub use self::neighbours::Neighbours;
 pub use self::pins::PinRow;
 pub use self::put::Enqueued;
 pub use self::read::{Presence, Reader, Remainder};
-pub use self::scrub::{ScrubState, ScrubStep};
+pub use self::scrub::{Lane, ScrubState, ScrubStep};
 pub use self::space::Usage;
 use crate::cache::Cache;
 use crate::database::{self, Database};
-use crate::files::{BLOCKS, BlockFiles, present};
+use crate::files::{self, BLOCKS, INCOMING, has_entries, present};
 use crate::graph::{Totals, Writing};
 use crate::key::Key;
 use crate::lookup::Merging;
-use crate::packs::{OpenPack, PACKS, Packs};
+use crate::packs::{PACKS, Packs};
 use crate::running_clock::RunningClock;
-use crate::{Result, StoreError, places};
+use crate::{Result, StoreError};
 
 /// Maximum number of requests of one kind that wait for their task.
 const QUEUED_REQUESTS: usize = 1024;
@@ -81,7 +83,14 @@ const SETTLE_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub struct Options {
+    /// The folder of the index.
     pub folder: PathBuf,
+    /// The folders of the packs. If there is none, they are beside the index.
+    pub disks: Vec<PathBuf>,
+    /// The ID of the peer, for the labels of the disks.
+    pub peer: String,
+    /// How long the blocks of an absent disk are not fetched again.
+    pub grace: Duration,
     /// Maximum total size of all blocks. `None` follows the size of the disk.
     pub storage_max_bytes: Option<u64>,
     /// Maximum size of the cache. It gets only space that the blocks do not need.
@@ -96,12 +105,12 @@ pub struct Options {
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
-    groups: mpsc::Sender<arrivals::Group>,
     pin_changes: mpsc::Sender<pins::Change>,
     hold_changes: mpsc::Sender<holds::Request>,
     lookups: mpsc::Sender<pins::Lookup>,
     checksums: checksums::Queue,
-    _settling: Arc<AbortOnDropHandle<()>>,
+    watchers: Arc<disks::Watchers>,
+    _tasks: Arc<[AbortOnDropHandle<()>]>,
 }
 
 struct Shared {
@@ -109,10 +118,11 @@ struct Shared {
     database: Database,
     /// The damaged databases that `database` has replaced.
     old_databases: Mutex<Vec<rebuild::OldDatabase>>,
-    files: BlockFiles,
+    scratch: PathBuf,
+    disks: disks::Disks,
     packs: Packs,
-    /// The lock of [`appending::Placing`].
-    open_pack: tokio::sync::Mutex<Option<OpenPack>>,
+    /// Counts the transactions that have removed blocks.
+    collections: AtomicU64,
     /// Locked while packs are being indexed.
     indexing: tokio::sync::Mutex<()>,
     /// Locked while packs are being compacted.
@@ -135,8 +145,6 @@ struct Shared {
     reclaiming: space::Reclaiming,
     open_holds: Arc<holds::OpenHolds>,
     uploads: Mutex<holds::Uploads>,
-    /// Limits the memory of the blocks that are queued or being written.
-    queue_space: Arc<Semaphore>,
     /// Signals that a transaction has left changes that are not passed on yet.
     unsettled: Notify,
     found_damage: Arc<Notify>,
@@ -151,13 +159,16 @@ impl Store {
     /// is an [`adoption`](Store::adoption), the caller must carry it out.
     pub async fn open(options: Options) -> Result<Store> {
         let shared = Shared::open(options).await?;
+        let start_watchers = disks::find_disks(&shared).await?;
+        if !shared.options.is_read_only {
+            legacy::take_over(&shared).await?;
+        }
+        shared.run("read the index", shared.load()).await?;
 
         // Alert rules see an increase only if the counter existed before.
         metrics::counter!("pinfold_blocks_damaged_total").increment(0);
 
         let shutdown = || shared.options.shutdown.clone();
-        let (groups, queue) = mpsc::channel(QUEUED_REQUESTS);
-        tokio::spawn(finite("the writer of blocks", put::write_all(shared.clone(), queue), shutdown()));
         let (pin_changes, queue) = mpsc::channel(QUEUED_REQUESTS);
         tokio::spawn(finite("the writer of pins", pins::write_all(shared.clone(), queue), shutdown()));
         let (hold_changes, queue) = mpsc::channel(QUEUED_REQUESTS);
@@ -167,16 +178,22 @@ impl Store {
         let (checksums, queue) = mpsc::channel(checksums::MAX_WAITING);
         tokio::spawn(finite("the writer of checksums", checksums::write_all(shared.clone(), queue), shutdown()));
         let settling = tokio::spawn(finite("the count of links", settle_always(shared.clone()), shutdown()));
+        let mut tasks = vec![AbortOnDropHandle::new(settling)];
+        if !shared.options.is_read_only {
+            let marking = finite("the marking of blocks", disks::mark_always(shared.clone()), shutdown());
+            tasks.push(AbortOnDropHandle::new(tokio::spawn(marking)));
+        }
 
         let store = Store {
             shared,
-            groups,
             pin_changes,
             hold_changes,
             lookups,
             checksums,
-            _settling: Arc::new(AbortOnDropHandle::new(settling)),
+            watchers: Arc::default(),
+            _tasks: tasks.into(),
         };
+        start_watchers(&store.watchers);
         store.load_uploads().await?;
         if !store.shared.options.is_read_only {
             store.replay_journals().await?;
@@ -187,22 +204,28 @@ impl Store {
 
     /// Whether a folder contains a store of any format, or what is left of one.
     pub fn exists_in(folder: &Path) -> io::Result<bool> {
-        let Some(entries) = present(std::fs::read_dir(folder))? else { return Ok(false) };
-        for entry in entries {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let is_database = name.ends_with(".db") && DATABASES.iter().any(|start| name.starts_with(start));
-            let is_for_blocks = name == BLOCKS || name == PACKS;
-            if is_database || (is_for_blocks && std::fs::read_dir(entry.path())?.next().is_some()) {
+        Ok(Store::has_index(folder)? || has_entries(&folder.join(BLOCKS))? || has_entries(&folder.join(PACKS))?)
+    }
+
+    /// The same for an index alone.
+    pub fn has_index(folder: &Path) -> io::Result<bool> {
+        for entry in present(std::fs::read_dir(folder))?.into_iter().flatten() {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            if name.ends_with(".db") && DATABASES.iter().any(|start| name.starts_with(start)) {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
+    /// The size of the index.
+    pub fn index_bytes(&self) -> u64 {
+        self.shared.database.file_bytes()
+    }
+
     /// A folder for temporary files.
     pub fn scratch(&self) -> &Path {
-        self.shared.files.scratch()
+        &self.shared.scratch
     }
 
     /// Waits until all changes so far have reached every block that they affect.
@@ -231,8 +254,16 @@ impl Store {
 
     /// Waits for the running transaction, and closes the database. Later calls fail.
     pub async fn close(&self) {
-        self.shared.queue_space.close();
-        self.shared.placing().await.finish_pack().await;
+        self.watchers.stop_all();
+        self.shared.disks.queues().iter().for_each(|queue| queue.close());
+        self.shared.finish_packs().await;
+        for disk in self.shared.disks.all() {
+            // If this fails, the number of errors is a little too low.
+            if !self.is_index_damaged() {
+                let _ = self.shared.save_disk(&disk).await;
+            }
+            let _ = disk.run(|disk| Ok(disk.lock.lock().take().is_some())).await;
+        }
         if !self.is_index_damaged() {
             // If this fails, garbage stays a little longer.
             let _ = self.save_running_time().await;
@@ -246,21 +277,24 @@ impl Shared {
         let cannot_open = |error| StoreError::of_disk("embedded node: cannot open the block store", &error);
         let folder = options.folder.clone();
         let written_at = database::written_at(&options.folder);
-        let (files, database) = if options.is_read_only {
-            (BlockFiles::as_they_are(&folder), Database::open_read_only(&folder, &options.shutdown).await?)
+        let database = if options.is_read_only {
+            Database::open_read_only(&folder, &options.shutdown).await?
         } else {
-            let files =
-                spawn_blocking(move || BlockFiles::open(&folder)).await.unwrap_or_else(|error| Err(error.into()));
-            (files.map_err(cannot_open)?, Database::open(&options.folder, &options.shutdown).await?)
+            let prepared = spawn_blocking(move || files::prepare_folder(&folder)).await;
+            prepared.unwrap_or_else(|error| Err(error.into())).map_err(cannot_open)?;
+            Database::open(&options.folder, &options.shutdown).await?
         };
         let loading = async { RunningClock::load(&mut *database.writer.acquire().await?, written_at).await };
         let clock = database.run("read the index", loading).await?;
         let old_databases = rebuild::find_old_databases(&options.folder).map_err(cannot_open)?;
-        let packs = Packs::open(&options.folder).map_err(cannot_open)?;
-        let shared = Arc::new(Shared {
+        let counting = async { space::read_totals(&mut *database.writer.acquire().await?).await };
+        let totals = database.run("read the index", counting).await?;
+        Ok(Arc::new(Shared {
             replay: Mutex::default(),
-            packs,
-            open_pack: tokio::sync::Mutex::default(),
+            scratch: options.folder.join(INCOMING),
+            disks: disks::Disks::default(),
+            packs: Packs::default(),
+            collections: AtomicU64::new(0),
             indexing: tokio::sync::Mutex::default(),
             tidying: tokio::sync::Mutex::default(),
             has_unindexed_packs: AtomicBool::new(false),
@@ -272,25 +306,18 @@ impl Shared {
             options,
             database,
             old_databases: Mutex::new(old_databases),
-            files,
             clock,
             merging: Merging::new(RandomState::new().hash_one(0)),
-            totals: Mutex::default(),
+            totals: Mutex::new(totals),
             reclaiming: space::Reclaiming::default(),
             open_holds: Arc::default(),
             uploads: Mutex::default(),
-            queue_space: Arc::new(Semaphore::new(put::QUEUED_BYTES)),
             unsettled: Notify::new(),
             found_damage: Arc::default(),
             has_unrecorded_damage: AtomicBool::new(false),
             suspects: Mutex::default(),
             adoption: Mutex::new(None),
-        });
-        if !shared.options.is_read_only {
-            legacy::take_over(&shared).await?;
-        }
-        shared.run("read the index", shared.load()).await?;
-        Ok(shared)
+        }))
     }
 
     async fn load(self: &Arc<Self>) -> sqlx::Result<()> {
@@ -299,25 +326,9 @@ impl Shared {
         self.load_adoption(&mut connection).await?;
         let waiting_purges = database::setting(&mut connection, old_rows::WAITING_PURGES).await?;
         self.has_purged_rows.store(waiting_purges > 0, Ordering::Relaxed);
-        let last_pack = sqlx::query_scalar(
-            "SELECT max(ifnull(max(id), 0), ifnull((SELECT max(place) >> 32 FROM records), 0)) FROM packs",
-        );
-        self.packs.reserve_id(last_pack.fetch_one(&mut *connection).await?);
-        let markers = places::markers(&mut connection).await?;
-        self.in_thread(move |shared| {
-            shared.packs.match_index(&markers);
-            Ok(())
-        })
-        .await?;
-        self.replay.lock().last_pack = self.packs.ids().last().copied().unwrap_or(0);
+        self.replay.lock().last_pack = self.packs.last_id();
         let is_rebuild = self.adoption.lock().is_some_and(|adoption| adoption.is_rebuild);
-        self.has_unindexed_packs.store(is_rebuild && !self.packs.ids().is_empty(), Ordering::Relaxed);
-        self.load_totals(&mut connection).await
-    }
-
-    async fn load_totals(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
-        let totals = space::read_totals(connection).await?;
-        *self.totals.lock() = totals;
+        self.has_unindexed_packs.store(is_rebuild && self.packs.has_listed(), Ordering::Relaxed);
         Ok(())
     }
 
@@ -369,14 +380,6 @@ impl Shared {
             self.commit_unsynced(writing).await
         };
         self.run("count links", work).await
-    }
-
-    async fn blocking<T, F>(self: &Arc<Self>, work: F) -> sqlx::Result<T>
-    where
-        T: Send + 'static,
-        F: FnOnce(&BlockFiles) -> io::Result<T> + Send + 'static,
-    {
-        self.in_thread(move |shared| work(&shared.files)).await
     }
 
     async fn in_thread<T, F>(self: &Arc<Self>, work: F) -> sqlx::Result<T>

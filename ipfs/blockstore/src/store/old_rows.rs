@@ -1,21 +1,16 @@
 //! Finishes a purge in an index that has had the small blocks of formats 2 and 3. SQLite leaves copies of a row in the
 //! unused parts of any page. So the rows move into packs, and the index is written anew, which happens once.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ipfs_unixfs::Verified;
 use pinfold_base::disk::Disk;
 use pinfold_base::size::size_text;
 use pinfold_base::worker::Run;
 use sqlx::{AssertSqlSafe, SqliteConnection};
 
+use super::moving::Moving;
 use super::{Shared, Store, to_the_end};
 use crate::database::setting;
-use crate::graph::{for_list, list};
-use crate::key::Key;
-use crate::packs::NewRecord;
-use crate::places::{self, Record};
 use crate::syncing::empty_wal;
 use crate::{Result, StoreError};
 
@@ -48,14 +43,7 @@ impl Store {
         if !shared.has_purged_rows.load(Ordering::Relaxed) || self.adoption().is_some() || shared.options.is_read_only {
             return Ok(());
         }
-        let mut after = 0;
-        loop {
-            let shared = shared.clone();
-            let moving = async move { shared.run("move old blocks into packs", move_rows(&shared, after)).await };
-            let Some((last, moved)) = to_the_end(moving).await? else { break };
-            after = last;
-            run.step(moved).await;
-        }
+        self.move_rows(run).await?;
 
         // SQLite writes a temporary copy, and then all of it into the WAL.
         let needed_bytes = 2 * shared.database.file_bytes();
@@ -68,47 +56,33 @@ impl Store {
         let shared = shared.clone();
         to_the_end(async move { shared.run("erase purged blocks from the index", rewrite(&shared)).await }).await
     }
-}
 
-/// Moves the rows of some blocks that follow the ID `after`. A damaged row stays. Returns the last ID and the number of
-/// moved rows, or `None` at the end.
-async fn move_rows(shared: &Arc<Shared>, after: i64) -> sqlx::Result<Option<(i64, u64)>> {
-    type Columns = (i64, Vec<u8>, Option<i64>, Option<Vec<u8>>);
-    let mut placing = shared.placing().await;
-    let query = "SELECT b.id, hash, s.id, s.data FROM blocks b LEFT JOIN small s ON s.id = b.small AND b.place IS NULL
-        WHERE b.id > ? ORDER BY b.id LIMIT +?";
-    let limit = if shared.database.is_nearly_full() { BLOCKS_AT_ONCE / 16 } else { BLOCKS_AT_ONCE };
-    let rows: Vec<Columns> = sqlx::query_as(query).bind(after).bind(limit).fetch_all(&shared.database.writer).await?;
-    let Some(last) = rows.last().map(|row| row.0) else { return Ok(None) };
+    /// Moves the small blocks of formats 2 and 3 into packs. A damaged row stays.
+    pub async fn move_rows(&self, run: &mut Run) -> Result<()> {
+        let shared = &self.shared;
+        let query = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM small)").fetch_one(&shared.database.readers);
+        if !shared.run("list old blocks", query).await? {
+            return Ok(());
+        }
+        let mut after = 0;
+        loop {
+            let query = "SELECT id, small IS NOT NULL AND place IS NULL FROM blocks WHERE id > ? ORDER BY id LIMIT +?";
+            let limit = if shared.database.is_nearly_full() { BLOCKS_AT_ONCE / 16 } else { BLOCKS_AT_ONCE };
+            let query = sqlx::query_as(query).bind(after).bind(limit).fetch_all(&shared.database.readers);
+            let rows: Vec<(i64, bool)> = shared.run("list old blocks", query).await?;
+            let Some((last, _)) = rows.last() else { return Ok(()) };
+            after = *last;
 
-    let intact = |(block, hash, row, data): Columns| {
-        let key = Key::from_bytes(hash);
-        let data = Verified::check(key.to_cid()?, data?.into()).ok()?.into_data();
-        Some(((block, row?), NewRecord { checksum: key.checksum(&data), key, data }))
-    };
-    let (ids, copies): (Vec<(i64, i64)>, Vec<NewRecord>) =
-        shared.in_thread(move |_| Ok(rows.into_iter().filter_map(intact).unzip())).await?;
-    let sizes: Vec<u64> = copies.iter().map(|copy| copy.data.len() as u64).collect();
-    let appended = placing.append(copies, Vec::new()).await?;
-    let Some(end) = appended.end() else { return Ok(Some((last, 0))) };
-
-    let (blocks, rows): (Vec<i64>, Vec<i64>) = ids.into_iter().unzip();
-    let mut writing = shared.begin().await?;
-    writing.load(blocks.iter().copied()).await?;
-    let mut records = Vec::new();
-    for ((&block, &(place, length)), size) in blocks.iter().zip(&appended.records).zip(sizes) {
-        records.push(Record { place, length, block });
-        writing.change_block(block, |row| {
-            row.size = Some(size);
-            row.place = Some(place.number());
-            row.small = None;
-        });
+            let ids: Vec<i64> = rows.iter().filter(|(_, is_row)| *is_row).map(|(id, _)| *id).collect();
+            let mut blocks = shared.run("read old blocks", Moving::of_blocks(shared, &ids)).await?;
+            blocks.retain(Moving::is_row);
+            // They stay beside the files to which they belong.
+            let beside = shared.disks.with_files().map(|disk| disk.id);
+            let disk = shared.disk_for_moved(blocks.iter().map(|block| block.size).sum(), beside)?;
+            let store = self.clone();
+            run.step(to_the_end(async move { store.move_to(blocks, &disk).await }).await?).await;
+        }
     }
-    places::add(&mut writing, &shared.packs, end.pack, &records, Some(end.offset)).await?;
-    for_list(&mut writing, "DELETE FROM small WHERE id IN (SELECT value FROM json_each(?))", &list(&rows)).await?;
-    shared.commit_unsynced(writing).await?;
-    placing.go_on_after(appended);
-    Ok(Some((last, records.len() as u64)))
 }
 
 async fn rewrite(shared: &Shared) -> sqlx::Result<()> {
@@ -116,7 +90,7 @@ async fn rewrite(shared: &Shared) -> sqlx::Result<()> {
     let writer = &shared.database.writer;
     let has_rows: bool = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM small)").fetch_one(writer).await?;
 
-    let scratch = shared.files.scratch().to_string_lossy().replace('\'', "''");
+    let scratch = shared.scratch.to_string_lossy().replace('\'', "''");
     let vacuum = format!("PRAGMA temp_store_directory = '{scratch}'; PRAGMA temp_store = FILE; VACUUM");
     let vacuumed = sqlx::raw_sql(AssertSqlSafe(vacuum)).execute(writer).await;
     sqlx::raw_sql("PRAGMA temp_store = MEMORY; PRAGMA temp_store_directory = ''").execute(writer).await?;

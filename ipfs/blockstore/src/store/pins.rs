@@ -274,7 +274,7 @@ async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
 async fn finish_whole(shared: &Shared, writing: &mut Writing, changes: &[Change]) -> sqlx::Result<Vec<Step>> {
     let mut steps: Vec<Step> = changes.iter().map(|change| change.step).collect();
     // Damage may not have reached the roots yet.
-    if shared.totals.lock().damaged > 0 {
+    if shared.totals.lock().damaged > 0 || shared.may_have_away() {
         return Ok(steps);
     }
     let mut tried = Vec::new();

@@ -1,20 +1,23 @@
-//! Queues blocks. Callers prepare their blocks in parallel, and one task stores what has queued up in
+//! Queues blocks. Callers prepare their blocks in parallel, and one task for each disk stores what has queued up in
 //! [batches](super::batches). A few blocks pass many.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use ipfs_unixfs::Verified;
+use parking_lot::Mutex;
 use pinfold_base::Cid;
-use tokio::sync::{mpsc, oneshot};
+use pinfold_base::tasks::finite;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::arrivals::{Arrival, Group, Origin};
 use super::{OpenHold, Shared, Store, batches, closed};
-use crate::Result;
+use crate::disks::DataDisk;
 use crate::key::Key;
+use crate::{Result, StoreError};
 
-/// Maximum size of the blocks that are queued or being written. When it is reached, callers wait.
-pub(super) const QUEUED_BYTES: usize = 32 * 1024 * 1024;
+/// Maximum size of the blocks that are queued for one disk, or being written. When it is reached, callers wait.
+const QUEUED_BYTES: usize = 32 * 1024 * 1024;
 /// Approximate memory of a block without its data.
 const ROW_BYTES: usize = 256;
 /// Blocks up to this size are prepared in less time than the switch to another thread would take.
@@ -27,6 +30,30 @@ const GROUP_ROWS: usize = 512;
 /// Limits up to which a group passes larger ones.
 const FEW_ROWS: usize = 16;
 const FEW_BYTES: usize = 128 * 1024;
+
+/// The blocks that wait for one disk.
+pub(super) struct Queue {
+    /// Limits their memory.
+    space: Arc<Semaphore>,
+    /// `None` while no task writes.
+    waiting: Mutex<Option<VecDeque<Group>>>,
+}
+
+impl Default for Queue {
+    fn default() -> Queue {
+        Queue { space: Arc::new(Semaphore::new(QUEUED_BYTES)), waiting: Mutex::default() }
+    }
+}
+
+impl Queue {
+    pub fn bytes(&self) -> u64 {
+        (QUEUED_BYTES - self.space.available_permits()) as u64
+    }
+
+    pub fn close(&self) {
+        self.space.close();
+    }
+}
 
 /// Queued blocks. They are stored even if this is dropped.
 pub struct Enqueued(oneshot::Receiver<Result<()>>);
@@ -74,7 +101,9 @@ impl Store {
 
     pub(super) async fn enqueue_from(&self, blocks: Vec<Verified>, origin: Origin) -> Result<Enqueued> {
         let bytes: usize = blocks.iter().map(|block| block.data().len() + ROW_BYTES).sum();
-        let space = self.shared.queue_space.clone().acquire_many_owned(bytes.min(QUEUED_BYTES) as u32);
+        let disk = self.shared.disk_for(&origin, bytes as u64).await?;
+        let queue = self.shared.disks.queue_of(&disk).unwrap_or_default();
+        let space = queue.space.clone().acquire_many_owned(bytes.min(QUEUED_BYTES) as u32);
         let reservation = space.await.map_err(|_| closed())?;
         let is_new = origin.is_new();
         if is_new {
@@ -96,7 +125,7 @@ impl Store {
                 store.shared.in_thread(move |_| Ok(blocks.into_iter().map(Arrival::of).collect())).await
             };
             let stored = match store.shared.run("store blocks", prepared).await {
-                Ok(arrivals) => store.write_in_groups(arrivals, &origin).await,
+                Ok(arrivals) => store.write_in_groups(arrivals, &origin, disk).await,
                 Err(error) => Err(error),
             };
             // When the caller hears of a failure, the hold must not be in use any more.
@@ -106,43 +135,86 @@ impl Store {
         Ok(Enqueued(answered))
     }
 
-    async fn write_in_groups(&self, arrivals: Vec<Arrival>, origin: &Origin) -> Result<()> {
-        let mut answers = Vec::new();
-        let mut arrivals = arrivals.into_iter().peekable();
-        // A finished upload is exactly one group, even if it has no blocks.
-        let is_finished = matches!(origin, Origin::Finished { .. });
-        while arrivals.peek().is_some() || (is_finished && answers.is_empty()) {
-            let (answer, answered) = oneshot::channel();
-            let mut group = Group { arrivals: Vec::new(), origin: origin.clone(), answer, rows: 0 };
-            while (is_finished || group.rows < GROUP_ROWS)
-                && let Some(arrival) = arrivals.next()
-            {
-                group.rows += 1 + arrival.children.as_ref().map_or(0, Vec::len);
-                group.arrivals.push(arrival);
+    /// If the disk refuses them, the groups go to the next one.
+    async fn write_in_groups(&self, arrivals: Vec<Arrival>, origin: &Origin, mut disk: Arc<DataDisk>) -> Result<()> {
+        let mut groups = split(arrivals, origin);
+        let mut tried = Vec::new();
+        loop {
+            let answers: Vec<Enqueued> = groups.iter().map(|group| self.send(group, origin, &disk)).collect();
+            let mut stored = Ok(());
+            let mut failed = Vec::new();
+            for (group, answer) in groups.into_iter().zip(answers) {
+                if let Err(error) = answer.on_disk().await {
+                    stored = stored.and(Err(error));
+                    failed.push(group);
+                }
             }
-            self.groups.send(group).await.map_err(|_| closed())?;
-            answers.push(Enqueued(answered));
-        }
+            if stored.is_ok() || self.is_plain() || disk.get(|status| status.takes_blocks() && !status.is_refusing()) {
+                return stored;
+            }
 
-        let mut stored = Ok(());
-        for answer in answers {
-            stored = stored.and(answer.on_disk().await);
+            // If the disk has failed, the earlier blocks of an upload must not count when that ends.
+            if !matches!(stored, Err(StoreError::DiskFull(_))) {
+                disk.wait_for_trial().await;
+            }
+            tried.push(disk.id);
+            let bytes = failed.iter().flat_map(|group| group.iter()).map(|arrival| arrival.data.len() as u64).sum();
+            match self.shared.disk_for(origin, bytes).await {
+                Ok(next) if !tried.contains(&next.id) => disk = next,
+                Ok(_) | Err(_) => return stored,
+            }
+            groups = failed;
         }
-        stored
+    }
+
+    fn send(&self, arrivals: &Arc<[Arrival]>, origin: &Origin, disk: &Arc<DataDisk>) -> Enqueued {
+        let (answer, answered) = oneshot::channel();
+        let group =
+            Group { arrivals: arrivals.clone(), origin: origin.clone(), answer, rows: arrivals.iter().map(rows).sum() };
+        let queue = self.shared.disks.queue_of(disk).unwrap_or_default();
+        let mut waiting = queue.waiting.lock();
+        if waiting.is_none() {
+            let writing = write_all(self.shared.clone(), disk.clone(), queue.clone());
+            tokio::spawn(finite("the writer of blocks", writing, self.shared.options.shutdown.clone()));
+        }
+        waiting.get_or_insert_default().push_back(group);
+        Enqueued(answered)
     }
 }
 
-/// Writes queued blocks until the store is dropped.
-pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Group>) {
-    let mut waiting = VecDeque::new();
-    loop {
-        if waiting.is_empty() {
-            let Some(first) = queue.recv().await else { return };
-            waiting.push_back(first);
+fn rows(arrival: &Arrival) -> usize {
+    1 + arrival.children.as_ref().map_or(0, Vec::len)
+}
+
+/// A finished upload is exactly one group, even if it has no blocks.
+fn split(arrivals: Vec<Arrival>, origin: &Origin) -> Vec<Arc<[Arrival]>> {
+    if matches!(origin, Origin::Finished { .. }) {
+        return vec![arrivals.into()];
+    }
+    let mut groups = Vec::new();
+    let mut arrivals = arrivals.into_iter().peekable();
+    while arrivals.peek().is_some() {
+        let mut group = Vec::new();
+        let mut group_rows = 0;
+        while let Some(arrival) = arrivals.next_if(|_| group_rows < GROUP_ROWS) {
+            group_rows += rows(&arrival);
+            group.push(arrival);
         }
-        waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
-        let mut batch = next_batch(&mut waiting);
-        let outcome = shared.run("store blocks", batches::write(&shared, &mut batch)).await;
+        groups.push(group.into());
+    }
+    groups
+}
+
+/// Writes the queued blocks of a disk until there are no more.
+async fn write_all(shared: Arc<Shared>, disk: Arc<DataDisk>, queue: Arc<Queue>) {
+    loop {
+        let mut batch = {
+            let mut waiting = queue.waiting.lock();
+            waiting.take_if(|groups| groups.is_empty());
+            let Some(groups) = waiting.as_mut() else { return };
+            next_batch(groups)
+        };
+        let outcome = shared.run("store blocks", batches::write(&shared, &disk, &mut batch)).await;
         for group in batch {
             group.end(outcome.clone());
         }

@@ -8,7 +8,7 @@ use pinfold_base::{Cid, PinMode};
 use serde_json::json;
 
 use super::homes::{Home, HomeReader, Suspect};
-use super::{Shared, Store, checksums};
+use super::{Store, checksums};
 use crate::files::Found;
 use crate::graph::{Node, RESCUED_AT};
 use crate::key::{Checksum, Key};
@@ -18,6 +18,8 @@ use crate::{Result, StoreError};
 /// Limits on the blocks that are read together. The size is approximate.
 const RUN_BLOCKS: usize = 128;
 pub(super) const RUN_BYTES: usize = 2 * 1024 * 1024;
+/// The assumed size of a file that has no row.
+const UNKNOWN_BYTES: u64 = 256 * 1024;
 /// Maximum number of attempts to read blocks that are being moved.
 const MAX_ATTEMPTS: usize = 16;
 
@@ -55,7 +57,8 @@ pub enum Remainder {
 /// What the index says about a block that is to be read.
 struct Row {
     cid: Cid,
-    is_stored: bool,
+    /// `None` unless the index has its data.
+    size: Option<u64>,
     /// Whether it belongs only to removed pins.
     is_removed: bool,
     home: Home,
@@ -88,12 +91,7 @@ impl Store {
     async fn read_run(&self, cids: &[Cid], reader: Reader, proof: Proof) -> Result<Vec<Option<Verified>>> {
         let cids = &cids[..cids.len().min(RUN_BLOCKS)];
         for _ in 0..MAX_ATTEMPTS {
-            let work = async {
-                let rows = self.rows(cids).await?;
-                // All blocks are read on one blocking thread, because switching threads for each would be slower.
-                let queue = self.checksums.clone();
-                self.shared.in_thread(move |shared| verify_run(shared, rows, reader, proof, &queue)).await
-            };
+            let work = async { self.verify_run(self.rows(cids).await?, reader, proof).await };
             let (blocks, suspects) = self.shared.run("read blocks", work).await?;
             let suspected = suspects.len();
             let damaged = self.without_moved(suspects).await?;
@@ -112,7 +110,7 @@ impl Store {
     async fn rows(&self, cids: &[Cid]) -> sqlx::Result<Vec<Row>> {
         type Columns = (Option<u64>, bool, Option<i64>, Option<Vec<u8>>, Option<Vec<u8>>);
         // A rebuild does not know which blocks were removed, so all count as removed until a pin needs them again.
-        let is_rebuilding = self.is_rebuilding() || self.is_moving_blocks();
+        let is_rebuilding = self.is_rebuilding() || self.is_moving_blocks() || self.shared.has_orphans();
         let query = concat!(
             "SELECT b.size, ifnull(b.holds, 0) = 0 AND (?2 OR b.removed IS 1 OR b.released_at IS ?3),
                 b.place, s.data, CAST(b.checksum AS BLOB)
@@ -128,17 +126,11 @@ impl Store {
             if size.is_none() {
                 let (key, replay) = (Key::of(cid), self.shared.replay.lock());
                 if let Some(home) = replay.home(&key) {
-                    return Row {
-                        cid: *cid,
-                        is_stored: false,
-                        is_removed: !replay.is_held(&key),
-                        home,
-                        checksum: None,
-                    };
+                    return Row { cid: *cid, size: None, is_removed: !replay.is_held(&key), home, checksum: None };
                 }
             }
             let (home, checksum) = (Home::of(place, size, data), checksums::of_column(checksum));
-            Row { cid: *cid, is_stored: size.is_some(), is_removed, home, checksum }
+            Row { cid: *cid, size, is_removed, home, checksum }
         };
         Ok(cids.iter().zip(old).zip(found).map(row).collect())
     }
@@ -164,10 +156,11 @@ impl Store {
         if is_damaged || is_small {
             return Ok(!is_damaged);
         }
-        let looking =
-            self.shared.in_thread(move |shared| HomeReader::new(shared).has(&key, &Home::of(place, size, None)));
+        let has = |reader: &mut HomeReader<'_>, (key, home): (Key, Home)| reader.has(&key, &home);
+        let looking = self.shared.read_each(vec![(key, Home::of(place, size, None))], |(_, home)| home, has);
         // The block may have moved meanwhile.
-        Ok(self.shared.run("look up a block", looking).await? || (place.is_some() && self.get(cid).await?.is_some()))
+        let is_there = self.shared.run("look up a block", looking).await? == [Some(true)];
+        Ok(is_there || (place.is_some() && self.get(cid).await?.is_some()))
     }
 
     /// Says for each block whether a pin or a hold needs it, and if so, its size unless it is absent or
@@ -233,47 +226,64 @@ impl Store {
         };
         Ok(found.bytes().filter_map(presence).collect())
     }
+
+    /// Reads and verifies the first blocks, up to about [`RUN_BYTES`]. Those of one disk share a thread, because switching
+    /// threads for each would be slower.
+    async fn verify_run(
+        &self,
+        mut rows: Vec<Row>,
+        reader: Reader,
+        proof: Proof,
+    ) -> sqlx::Result<(Vec<Option<Verified>>, Vec<Suspect>)> {
+        let is_hidden = move |row: &Row| row.is_removed && reader == Reader::Stranger;
+        let unknown_size = if self.adoption().is_some() || self.shared.has_orphans() { UNKNOWN_BYTES } else { 0 };
+        let mut bytes = 0_u64;
+        let fits = |row: &&Row| {
+            let is_below = bytes < RUN_BYTES as u64;
+            let size = if let Home::Pack { size, .. } = row.home { size } else { row.size.unwrap_or(unknown_size) };
+            bytes = bytes.saturating_add(if is_hidden(row) { 0 } else { size });
+            is_below
+        };
+        rows.truncate(rows.iter().take_while(fits).count());
+
+        let new_checksums = self.checksums.clone();
+        let verify = move |homes: &mut HomeReader<'_>, row: Row| {
+            Ok(if is_hidden(&row) { Ok((None, None)) } else { verify(homes, row, proof, &new_checksums) })
+        };
+        let mut run = Vec::new();
+        let mut suspects = Vec::new();
+        for verified in self.shared.read_each(rows, |row| &row.home, verify).await? {
+            match verified.unwrap_or(Ok((None, None))) {
+                Ok((block, suspect)) => {
+                    run.push(block);
+                    suspects.extend(suspect);
+                }
+                Err(error) if run.is_empty() => return Err(error.into()),
+                // The next call begins with the block that has failed.
+                Err(_) => break,
+            }
+        }
+        Ok((run, suspects))
+    }
 }
 
-/// Reads and verifies blocks until about [`RUN_BYTES`] are reached.
-fn verify_run(
-    shared: &Shared,
-    rows: Vec<Row>,
-    reader: Reader,
+fn verify(
+    homes: &mut HomeReader<'_>,
+    row: Row,
     proof: Proof,
     new_checksums: &checksums::Queue,
-) -> io::Result<(Vec<Option<Verified>>, Vec<Suspect>)> {
-    let mut homes = HomeReader::new(shared);
-    let mut run = Vec::new();
-    let mut suspects = Vec::new();
-    let mut bytes = 0;
-    for Row { cid, is_stored, is_removed, home, checksum } in rows {
-        if is_removed && reader == Reader::Stranger {
-            run.push(None);
-            continue;
-        }
-        if bytes >= RUN_BYTES {
-            break;
-        }
-        let (key, place) = (Key::of(&cid), home.place());
-        let reason = match Found::of(&cid, homes.read(&key, home), checksum.filter(|_| proof == Proof::ChecksumOrHash))
-        {
-            Ok(Found::Intact(block)) => {
-                bytes += block.data().len();
-                if is_stored && checksum.is_none() {
-                    checksums::correct(new_checksums, &block, None);
-                }
-                run.push(Some(block));
-                continue;
+) -> io::Result<(Option<Verified>, Option<Suspect>)> {
+    let Row { cid, size, home, checksum, .. } = row;
+    let (key, place) = (Key::of(&cid), home.place());
+    let reason = match Found::of(&cid, homes.read(&key, home), checksum.filter(|_| proof == Proof::ChecksumOrHash))? {
+        Found::Intact(block) => {
+            if size.is_some() && checksum.is_none() {
+                checksums::correct(new_checksums, &block, None);
             }
-            Ok(Found::Absent) => is_stored.then(|| "its data has vanished".to_owned()),
-            Ok(Found::Damaged(reason)) => Some(reason),
-            Err(error) if run.is_empty() => return Err(error),
-            // The next call begins with the block that has failed.
-            Err(_) => break,
-        };
-        suspects.extend(reason.map(|reason| Suspect { key, place, reason }));
-        run.push(None);
-    }
-    Ok((run, suspects))
+            return Ok((Some(block), None));
+        }
+        Found::Absent => size.map(|_| "its data has vanished".to_owned()),
+        Found::Damaged(reason) => Some(reason),
+    };
+    Ok((None, reason.map(|reason| Suspect { key, place, reason })))
 }

@@ -97,9 +97,10 @@ impl Shared {
                     && self.has_unindexed_packs.load(Ordering::Relaxed)
                     && let Some(home) = database.home_in_pack(cid).await
                 {
-                    let key = Key::of(cid);
-                    let data = self.in_thread(move |shared| HomeReader::new(shared).read(&key, home)).await;
-                    *block = data.ok().flatten().and_then(|data| Verified::check(*cid, data.into()).ok());
+                    let (key, disk) = (Key::of(cid), self.disk_at(&home));
+                    let data =
+                        self.on_disk(disk.as_ref(), move |shared| HomeReader::new(shared).read(&key, home)).await;
+                    *block = data.ok().flatten().flatten().and_then(|data| Verified::check(*cid, data.into()).ok());
                 }
             }
         }
@@ -197,7 +198,7 @@ impl Store {
     /// Moves the blocks of one file. Returns whether it may contain more, which must then be kept.
     async fn move_blocks(&self, path: &Path, run: &mut Run) -> Result<bool> {
         let path = path.to_owned();
-        let opening = self.shared.blocking(move |_| DamagedDatabase::open(&path));
+        let opening = self.shared.in_thread(move |_| DamagedDatabase::open(&path));
         let old = Arc::new(self.shared.run("open the damaged index", opening).await?);
 
         let mut has_remains = false;
@@ -244,7 +245,7 @@ impl Store {
         work: impl FnOnce(&DamagedDatabase) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
         let old = old.clone();
-        self.shared.run("read the damaged index", self.shared.blocking(move |_| work(&old))).await
+        self.shared.run("read the damaged index", self.shared.in_thread(move |_| work(&old))).await
     }
 }
 

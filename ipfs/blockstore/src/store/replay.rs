@@ -18,7 +18,7 @@ use crate::{Result, StoreError};
 pub(super) struct Replay {
     /// The packs up to this number are from earlier processes. In later packs, the index lacks only failed writes.
     pub last_pack: u32,
-    /// While the disk refuses the replay: where the blocks are, and whether there are holds. This is one pack at most.
+    /// While the disk refuses the replay: where the blocks are, and whether there are holds. This is one pack of each disk.
     blocks: HashMap<Key, Home>,
     /// Those of the blocks that the holds lead to.
     held: HashSet<Key>,
@@ -59,9 +59,8 @@ impl Store {
         }
         for (pack, indexed) in self.shared.run("list packs", self.unclosed_packs()).await? {
             let Some(start) = indexed else { continue };
-            if let Err(error) =
-                self.shared.in_thread(move |shared| remember(shared, Place { pack, offset: start })).await
-            {
+            let remembering = move |shared: &Shared| remember(shared, Place { pack, offset: start });
+            if let Err(error) = self.shared.on_disk(self.shared.packs.disk(pack).as_ref(), remembering).await {
                 tracing::warn!(%error, pack, "cannot read the end of a pack");
             }
         }

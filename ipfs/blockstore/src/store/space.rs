@@ -8,11 +8,11 @@ use sqlx::SqliteConnection;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::{Shared, Store, put};
+use super::{Shared, Store};
 use crate::graph::Totals;
 
 /// Without a configured limit, the store may use this percentage of the space that other files leave on its disk.
-const DISK_SHARE_PERCENT: u64 = 90;
+pub(super) const DISK_SHARE_PERCENT: u64 = 90;
 /// Garbage has to go early if less than this percentage of the limit is free.
 const HEADROOM_PERCENT: u64 = 5;
 /// Maximum time for which new blocks wait until a collection has freed space for them.
@@ -94,21 +94,30 @@ impl Shared {
         let totals = *self.totals.lock();
         let adoption = *self.adoption.lock();
         let blocks = totals.blocks.max(adoption.map_or(0, |adoption| adoption.blocks));
-        let bytes = totals.bytes.max(adoption.map_or(0, |adoption| adoption.bytes));
+        let mut bytes = totals.bytes.max(adoption.map_or(0, |adoption| adoption.bytes));
 
-        let without_cache =
-            |disk: Disk| Disk { free_bytes: disk.free_bytes.saturating_add(self.cache.bytes()), ..disk };
-        let disk = Disk::of(&self.options.folder).ok().map(without_cache);
-        let max_bytes = self.options.storage_max_bytes.unwrap_or_else(|| {
+        let (disk, share_bytes) = if self.disks.plain().is_some() {
+            let disk = self.index_disk();
             let used = totals.file_bytes + self.database.file_bytes() + (bytes - totals.bytes);
             let share = used.saturating_add(disk.map_or(0, |disk| disk.free_bytes)) / 100 * DISK_SHARE_PERCENT;
             // The limit is in bytes of content, so the space for the index does not count.
-            (share + bytes).saturating_sub(used)
-        });
+            (disk, (share + bytes).saturating_sub(used))
+        } else {
+            let space = self.space_of(|_, status| status.takes_blocks());
+            bytes = bytes.saturating_sub(space.away_bytes);
+            (Some(space.disk), bytes + space.allowed_bytes)
+        };
+        let max_bytes = self.options.storage_max_bytes.unwrap_or(share_bytes);
 
-        let garbage_bytes = if adoption.is_some() { 0 } else { totals.garbage_bytes };
+        let garbage_bytes = if adoption.is_some() { 0 } else { totals.garbage_bytes.min(bytes) };
         let reclaimable_bytes = if self.reclaiming.is_enabled.load(Ordering::Relaxed) { garbage_bytes } else { 0 };
         Usage { blocks, bytes, max_bytes, garbage_bytes, reclaimable_bytes, disk }
+    }
+
+    /// The cache counts as free space.
+    fn index_disk(&self) -> Option<Disk> {
+        let disk = Disk::of(&self.options.folder).ok()?;
+        Some(Disk { free_bytes: disk.free_bytes.saturating_add(self.cache.bytes()), ..disk })
     }
 
     fn shortage(&self, usage: &Usage) -> u64 {
@@ -118,7 +127,7 @@ impl Shared {
 
     /// Must be read before the usage. Otherwise, blocks that are written in between count in neither.
     fn queued_bytes(&self) -> u64 {
-        (put::QUEUED_BYTES - self.queue_space.available_permits()) as u64
+        self.disks.queues().iter().map(|queue| queue.bytes()).sum()
     }
 
     /// The size that the cache may have now.
@@ -126,7 +135,14 @@ impl Shared {
         // The blocks need space for their rows and their padding too.
         let queued = 2 * self.queued_bytes();
         let usage = self.usage();
-        usage.free_bytes().saturating_sub(usage.headroom() + queued).min(self.options.cache_bytes)
+        let room = usage.free_bytes().saturating_sub(usage.headroom() + queued).min(self.options.cache_bytes);
+        if self.disks.plain().is_some() {
+            return room;
+        }
+        // The cache is beside the index, which must be able to grow.
+        let beside_index =
+            |disk: Disk| disk.free_bytes.saturating_sub(disk.size_bytes / 100 * (100 - DISK_SHARE_PERCENT));
+        room.min(self.index_disk().map_or(0, beside_index).saturating_sub(queued))
     }
 
     /// Whether the queued blocks do not fit.

@@ -13,7 +13,7 @@ use crate::store::{Presence, legacy};
 /// A store of format 1 with one recursive pin, whose root is the first block.
 async fn old_store(blocks: &[Verified]) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let files = BlockFiles::open(folder.path()).unwrap();
+    let files = BlockFiles::of(folder.path());
     for block in blocks {
         let path = files.path(&Key::of(block.cid()));
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -37,7 +37,7 @@ async fn an_old_store_serves_at_once_and_its_conversion_survives_crashes() {
     let all = [&pinned[..], &garbage].concat();
     let folder = old_store(&all).await;
     let store = open(&folder).await;
-    let large = store.shared.files.path(&Key::of(pinned[1].cid()));
+    let large = files(&store).path(&Key::of(pinned[1].cid()));
     let inode = large.metadata().unwrap().ino();
     assert_eq!(count_intact(&store, &all).await, all.len());
     assert!(store.collect(Cutoff::Age(0), Rescued::Expire, 100, u64::MAX).await.is_err());
@@ -52,7 +52,7 @@ async fn an_old_store_serves_at_once_and_its_conversion_survives_crashes() {
     }
     converting.await.unwrap();
     assert_eq!(large.metadata().unwrap().ino(), inode);
-    assert!(!store.shared.files.path(&Key::of(pinned[2].cid())).exists());
+    assert!(!files(&store).path(&Key::of(pinned[2].cid())).exists());
 
     for image in images.iter().step_by(images.len().div_ceil(8)).chain(images.last()) {
         let store = open(image).await;
@@ -87,7 +87,7 @@ async fn nothing_is_collected_while_the_links_of_a_needed_block_are_unknown() {
 async fn the_journal_of_a_crashed_old_store_is_read() {
     let blocks = [leaf(0, 500), leaf(1, 500)];
     let folder = old_store(&blocks[..1]).await;
-    fs::write(BlockFiles::open(folder.path()).unwrap().path(&Key::of(blocks[0].cid())), b"").unwrap();
+    fs::write(BlockFiles::of(folder.path()).path(&Key::of(blocks[0].cid())), b"").unwrap();
     let mut journal = writer::header(blocks[0].cid());
     for block in &blocks {
         writer::begin_section(block.cid(), block.data().len(), &mut journal);

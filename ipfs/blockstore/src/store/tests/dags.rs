@@ -179,7 +179,7 @@ async fn a_folder_of_blocks_that_cannot_be_read_is_reported() {
     let blocks = tree(0, 1);
     pin(&store, &blocks).await;
     make_old(&store, &blocks).await;
-    let file = store.shared.files.path(&Key::of(blocks[1].cid()));
+    let file = files(&store).path(&Key::of(blocks[1].cid()));
     let broken = file.parent().unwrap();
     std::fs::remove_dir_all(broken).unwrap();
     std::os::unix::fs::symlink(broken, broken).unwrap();

@@ -70,7 +70,7 @@ async fn a_missing_or_wrong_checksum_costs_no_block_and_is_replaced() {
         assert_eq!(served(&store, block).await.as_ref(), Some(block));
     }
     until_right(1).await;
-    assert_eq!(store.scrub_after(0).await.unwrap().unwrap().damaged, 0);
+    assert_eq!(store.scrub_after(Lane::All, 0).await.unwrap().unwrap().damaged, 0);
     until_right(2).await;
 }
 

@@ -3,6 +3,7 @@
 mod caching;
 mod conversion;
 mod dags;
+mod disks;
 mod finding;
 mod full_disks;
 mod holds;
@@ -26,7 +27,8 @@ use pinfold_base::worker::Worker;
 use pinfold_base::{Cid, PinMode};
 use tempfile::TempDir;
 
-use super::{Cutoff, Hold, OpenHold, Options, Rescued, Stage, Store, homes};
+use super::{Cutoff, Hold, Lane, OpenHold, Options, Rescued, Stage, Store, homes};
+use crate::files::BlockFiles;
 use crate::key::{Key, function_number};
 use crate::packs::record::header_bytes;
 use crate::packs::{PACKS, Place};
@@ -38,6 +40,9 @@ fn options(folder: &Path) -> Options {
     Options {
         is_read_only: false,
         folder: folder.to_owned(),
+        disks: Vec::new(),
+        peer: "own".to_owned(),
+        grace: Duration::from_secs(600),
         storage_max_bytes: Some(1 << 30),
         cache_bytes: 0,
         shutdown: Shutdown::new(),
@@ -46,6 +51,10 @@ fn options(folder: &Path) -> Options {
 
 async fn open(folder: &TempDir) -> Store {
     Store::open(options(folder.path())).await.unwrap()
+}
+
+fn files(store: &Store) -> BlockFiles {
+    store.shared.disks.with_files().unwrap().files()
 }
 
 fn block(codec: u64, data: Vec<u8>) -> Verified {
@@ -117,11 +126,13 @@ async fn tidy(store: &Store) {
 
 /// Returns the number of damaged blocks.
 async fn scrub(store: &Store) -> u64 {
-    let mut position = 0;
     let mut damaged = 0;
-    while let Some(step) = store.scrub_after(position).await.unwrap() {
-        position = step.position;
-        damaged += step.damaged;
+    for lane in store.scrub_lanes() {
+        let mut position = 0;
+        while let Some(step) = store.scrub_after(lane, position).await.unwrap() {
+            position = step.position;
+            damaged += step.damaged;
+        }
     }
     damaged
 }
@@ -152,7 +163,7 @@ async fn make_old(store: &Store, blocks: &[Verified]) {
         let mut writing = store.shared.begin().await.unwrap();
         let mut row = None;
         if block.data().len() > MAX_SMALL_BYTES {
-            let path = store.shared.files.path(&key);
+            let path = files(store).path(&key);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, block.data()).unwrap();
         } else {
@@ -180,7 +191,7 @@ async fn damage(store: &Store, block: &Verified, is_deleted: bool) {
         return overwrite(store, block, &vec![0xdd; if is_deleted { block.data().len() } else { 1 }]).await;
     }
     let key = Key::of(block.cid());
-    let path = store.shared.files.path(&key);
+    let path = files(store).path(&key);
     let statement = match (block.data().len() > MAX_SMALL_BYTES, is_deleted) {
         (true, true) => return drop(fs::remove_file(path)),
         (true, false) => return fs::write(path, b"damaged").unwrap(),
@@ -205,7 +216,11 @@ async fn crash_image(store: &Store) -> TempDir {
         }
     }
     let image = tempfile::tempdir().unwrap();
-    let _placing = store.shared.placing().await;
+    let disks = store.shared.disks.all();
+    let mut placings = Vec::new();
+    for disk in &disks {
+        placings.push(store.shared.placing(disk).await);
+    }
     let _writing = store.shared.begin().await.unwrap();
     copy(&store.shared.options.folder, image.path());
     image
@@ -213,7 +228,7 @@ async fn crash_image(store: &Store) -> TempDir {
 
 async fn open_with(folder: &TempDir, has_holes: bool) -> Store {
     let store = open(folder).await;
-    store.shared.packs.has_holes.store(has_holes, Ordering::Relaxed);
+    store.shared.disks.all()[0].has_holes.store(has_holes, Ordering::Relaxed);
     store
 }
 

@@ -200,7 +200,7 @@ async fn run(mut model: Model, steps: Vec<Step>) {
                 model.reported.clone_from(&model.damaged);
             }
             Step::Compact => {
-                store.shared.placing().await.finish_pack().await;
+                store.shared.finish_packs().await;
                 tidy(&store).await;
             }
             Step::MakeOld(block) if !model.damaged.contains(&block) => {
@@ -238,7 +238,7 @@ async fn run(mut model: Model, steps: Vec<Step>) {
         + (SELECT count(*) FROM records) + (SELECT count(*) FROM doomed) + (SELECT count(*) FROM packs)";
     let rows: (i64, i64, i64, i64) = sqlx::query_as(rows).fetch_one(&store.shared.database.readers).await.unwrap();
     assert_eq!(rows, (0, 0, 0, 0));
-    assert!(model.blocks.iter().all(|block| !store.shared.files.path(&Key::of(block.cid())).exists()));
+    assert!(model.blocks.iter().all(|block| !files(&store).path(&Key::of(block.cid())).exists()));
     store.close().await;
 }
 

@@ -69,7 +69,7 @@ async fn the_packs_hold_little_more_than_the_content_after_ten_times_as_much_has
             tidy(&store).await;
         }
         // The open pack may waste a few megabytes more.
-        store.shared.placing().await.finish_pack().await;
+        store.shared.finish_packs().await;
         tidy(&store).await;
         store.close().await;
 
@@ -204,7 +204,7 @@ async fn a_pack_that_cannot_be_erased_is_reported_and_holds_up_no_other() {
     let blocks = mixed(0..2);
     for block in blocks.chunks(1) {
         pin(&store, block).await;
-        store.shared.placing().await.finish_pack().await;
+        store.shared.finish_packs().await;
     }
     tidy(&store).await;
     let first = store.shared.packs.path(1).unwrap();

@@ -27,7 +27,7 @@ async fn survivors(format: Format, harm: impl FnOnce(&Path)) -> usize {
     if store.adoption().is_none() {
         let mut position = 0;
         let error = loop {
-            match store.scrub_after(position).await {
+            match store.scrub_after(Lane::All, position).await {
                 Ok(step) => position = step.expect("the damage is not noticed").position,
                 Err(error) => break error,
             }
@@ -171,7 +171,7 @@ async fn a_rebuild_takes_the_intact_one_of_two_records_and_no_erased_one() {
         let (twice, erased) = ([unique(1, 3000)], [unique(2, LARGE)]);
         pin(&store, &twice).await;
         store.enqueue(erased.to_vec(), None).await.unwrap().on_disk().await.unwrap();
-        store.shared.placing().await.finish_pack().await;
+        store.shared.finish_packs().await;
         assert_eq!(collect(&store, Cutoff::Age(0)).await, 1);
         // The first record stays, because nothing erases it in time.
         damage(&store, &twice[0], false).await;

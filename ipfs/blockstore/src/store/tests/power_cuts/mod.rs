@@ -117,7 +117,7 @@ impl History {
                 store.collect(Cutoff::Age(0), Rescued::Expire, 5, u64::MAX).await.map(|_| None)
             }
             Step::Compact => {
-                store.shared.placing().await.finish_pack().await;
+                store.shared.finish_packs().await;
                 store.tidy_packs(&mut Worker::in_steps("compaction", "block").begin().await).await.map(|()| None)
             }
         }
@@ -152,14 +152,14 @@ impl History {
                 store.get(block.cid()).await.map_err(failed)?.ok_or(format!("DAG {dag} lacks a block"))?;
             }
         }
-        let damaged = store.scrub_after(0).await.map_err(failed)?.map_or(0, |step| step.damaged);
+        let damaged = store.scrub_after(Lane::All, 0).await.map_err(failed)?.map_or(0, |step| step.damaged);
         if damaged > 0 { Err(format!("the index names {damaged} damaged blocks")) } else { Ok(()) }
     }
 
     async fn open(&mut self, image: Image) -> Result<Store, String> {
         let folder = self.disk.power_on(image, self.random.random());
         let store = Store::open(options(&folder)).await.map_err(|error| error.to_string())?;
-        store.shared.packs.has_holes.store(self.has_holes, Ordering::Relaxed);
+        store.shared.disks.all()[0].has_holes.store(self.has_holes, Ordering::Relaxed);
         Ok(store)
     }
 
