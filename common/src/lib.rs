@@ -13,6 +13,7 @@ pub mod rpc;
 pub mod security;
 pub mod telemetry;
 
+pub use pinfold_base::disk_label;
 pub use pinfold_base::{Cid, Code, Error, PeerId, Result, VERSION};
 pub use pinfold_base::{
     address, backoff, byte_rate, content_address, disk, domain, error, files, http_client, idle, ids, key_set, memory,

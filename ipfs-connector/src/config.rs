@@ -15,6 +15,7 @@ use pinfold_common::files::check_writable;
 use pinfold_common::http_client;
 
 use pinfold_common::config::File;
+use pinfold_common::disk_label::MAX_DISKS;
 use pinfold_common::ids::shorten;
 use pinfold_common::model::metric::{
     MAX_NAME_BYTES, MAX_NAMES_PER_PEER, MAX_TTL, MAX_VALUE_BYTES, MIN_TTL, TAG_PREFIX,
@@ -28,6 +29,7 @@ use pinfold_proto::WIRE_VERSION;
 use crate::gateway::{GatewayConfig, denylists};
 use crate::informer::{DiskMetric, Informer, ScheduledInformer};
 use crate::kubo::{KuboConfig, KuboNode};
+use crate::layout::{DISKS_KEY, FixedKeys};
 use crate::network;
 use crate::tracker::store::Policy;
 
@@ -55,6 +57,7 @@ pub struct Config {
     pub folder: PathBuf,
     pub peername: String,
     pub backend: Backend,
+    pub fixed_keys: FixedKeys,
     /// The IPFS gateway. `None` with Kubo, which has its own.
     pub gateway: Option<GatewayConfig>,
     /// `None` without an automatic certificate.
@@ -134,6 +137,7 @@ impl Config {
             routers,
             denylists: if needs_denylists { denylists(file)? } else { Vec::new() },
             backend,
+            fixed_keys: FixedKeys::of(file),
             tracker,
             informers: informers(file)?,
             informer_trigger_interval: file.uint("ipfs_connector.ipfshttp.informer_trigger_interval")?,
@@ -197,7 +201,16 @@ fn backend(file: &File) -> Result<Backend> {
             let parallel = positive(file, "ipfs.embedded.fetch_parallel")?;
             let storage_max_bytes = file.uint("ipfs.embedded.storage_max_bytes")?;
             let gateway = file.ipfs_gateway()?;
-            let folder = file.folder().join(folder);
+            let folder = absolute(file, &folder)?;
+            let disks = file.strings(DISKS_KEY)?;
+            if disks.len() > MAX_DISKS || disks.iter().any(String::is_empty) {
+                return Err(Error::invalid(format!(
+                    "{DISKS_KEY}: must have at most {MAX_DISKS} folders, and no empty one"
+                )));
+            }
+            let mut disks: Vec<PathBuf> = disks.iter().map(|disk| absolute(file, disk)).collect::<Result<_>>()?;
+            disks.sort();
+            disks.dedup();
             Ok(Backend::Embedded(EmbeddedConfig {
                 network: network::config::from_file(file, &folder)?,
                 storage_max_bytes: (storage_max_bytes > 0).then_some(storage_max_bytes),
@@ -208,6 +221,8 @@ fn backend(file: &File) -> Result<Backend> {
                     .then_some(file.duration("ipfs.embedded.retention")?),
                 fetch_parallel: usize::try_from(parallel).unwrap_or(usize::MAX),
                 pin_timeout,
+                disks,
+                disk_grace: file.duration("repin.grace")?,
                 own_gateway: gateway.as_ref().map(|gateway| gateway.url.clone()),
                 own_addresses: gateway.map(|gateway| gateway.addresses).unwrap_or_default(),
                 ..EmbeddedConfig::new(folder)
@@ -215,6 +230,12 @@ fn backend(file: &File) -> Result<Backend> {
         }
         other => Err(Error::invalid(format!("{BACKEND}: {other:?} is neither kubo nor embedded"))),
     }
+}
+
+fn absolute(file: &File, folder: &str) -> Result<PathBuf> {
+    let path = std::path::absolute(file.folder().join(folder))
+        .map_err(|error| Error::invalid(format!("{folder}: {error}")))?;
+    Ok(path.components().collect())
 }
 
 /// Returns `None` if the configuration names no routers.

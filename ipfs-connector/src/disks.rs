@@ -1,72 +1,17 @@
-//! Tries the disks of the connector with a small synced write and a read: regularly, and after each I/O error.
-//!
-//! A disk that is full or busy has not failed.
+//! Tries the disks without which the connector cannot work: regularly, and after each I/O error. The block store watches
+//! its further disks itself.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use ipfs_node::EmbeddedNode;
-use rustix::fs::{Advice, fadvise, major, minor};
-use rustix::io::Errno;
+use ipfs_node::disks::trial::{INTERVAL, Outcome, SHORT_INTERVAL, Trials, is_of_disk, write_and_read};
+pub use ipfs_node::disks::{Failure, Fault};
 use tokio::sync::{Mutex, watch};
-use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
-
-/// The file that is written, in each folder.
-const FILE: &str = "disk-check";
-const FILE_BYTES: usize = 4096;
-/// Interval between trials while the disks work, and otherwise. Errors cause no more trials than the latter allows.
-const INTERVAL: Duration = Duration::from_secs(8);
-const SHORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A disk hangs if it completes neither the trial nor any other write for this time.
-const DEADLINE: Duration = Duration::from_secs(12);
-/// The errors that come from a disk or its file system, and not from permissions or limits.
-const DISK_ERRORS: [Errno; 10] = [
-    Errno::ROFS,
-    Errno::IO,
-    Errno::NXIO,
-    Errno::NODEV,
-    Errno::NOTCONN,
-    Errno::STALE,
-    Errno::UCLEAN,
-    Errno::BADMSG,
-    Errno::SHUTDOWN,
-    Errno::TIMEDOUT,
-];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// It takes no writes, but can be read.
-    ReadOnly,
-    Failing,
-    Hanging,
-    /// The folder is no longer the one with the store.
-    Vanished,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    pub folder: PathBuf,
-    pub fault: Fault,
-    /// The error of the operating system, if there is one.
-    cause: String,
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the disk with {} ", self.folder.display())?;
-        match self.fault {
-            Fault::ReadOnly => write!(f, "takes no writes: {}", self.cause),
-            Fault::Failing => write!(f, "has failed: {}", self.cause),
-            Fault::Hanging => f.write_str("hangs"),
-            Fault::Vanished => f.write_str("has vanished"),
-        }
-    }
-}
 
 /// The device and the inode of a folder.
 type FolderId = (u64, u64);
@@ -78,8 +23,7 @@ struct Watched {
     is_store: bool,
     /// From the last trial that has succeeded.
     known: Option<FolderId>,
-    /// A trial that has not ended yet. No further one begins, so a hanging disk blocks only one thread.
-    running: Option<JoinHandle<Trial>>,
+    trials: Trials<Trial>,
 }
 
 /// All clones share their state.
@@ -97,7 +41,7 @@ impl Disks {
             folder: folder.to_owned(),
             is_store,
             known: None,
-            running: None,
+            trials: Trials::default(),
         });
         Disks { watched: Arc::new(Mutex::new(watched.collect())), failure: watch::Sender::default() }
     }
@@ -155,15 +99,11 @@ impl Disks {
 impl Watched {
     async fn try_once(&mut self) -> Option<Failure> {
         let (folder, is_store, known) = (self.folder.clone(), self.is_store, self.known);
-        let trial = self.running.get_or_insert_with(|| spawn_blocking(move || try_folder(&folder, is_store, known)));
-        let writes_before = completed_writes(known);
-        let outcome = match timeout(DEADLINE, trial).await {
-            Ok(ended) => {
-                self.running = None;
-                ended.unwrap_or(Ok(known))
-            }
-            Err(_) if completed_writes(known) != writes_before => Ok(known),
-            Err(_) => Err((Fault::Hanging, String::new())),
+        let trial = move || try_folder(&folder, is_store, known);
+        let outcome = match self.trials.run(known.map(|(device, _)| device), ipfs_node::commits, trial).await {
+            Outcome::Ended(ended) => ended,
+            Outcome::Busy => Ok(known),
+            Outcome::Hanging => Err((Fault::Hanging, String::new())),
         };
         match outcome {
             Ok(id) => {
@@ -173,15 +113,6 @@ impl Watched {
             Err((fault, cause)) => Some(Failure { folder: self.folder.clone(), fault, cause }),
         }
     }
-}
-
-/// Changes while a busy disk makes progress. Without a block device, as with ZFS or NFS, the commits of the store count.
-fn completed_writes(folder: Option<FolderId>) -> u64 {
-    let of_device = |(device, _): FolderId| {
-        let counters = fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device))).ok()?;
-        counters.split_whitespace().nth(4)?.parse().ok()
-    };
-    folder.and_then(of_device).unwrap_or_else(ipfs_node::commits)
 }
 
 fn try_folder(folder: &Path, is_store: bool, known: Option<FolderId>) -> Trial {
@@ -201,40 +132,13 @@ fn try_folder(folder: &Path, is_store: bool, known: Option<FolderId>) -> Trial {
     if id.is_none() {
         return Ok(None);
     }
-
-    let path = folder.join(FILE);
-    let data = [rand::random::<u8>(); FILE_BYTES];
-    let written = write(&path, &data);
-    match (written, read(&path)) {
-        (_, Err(error)) if is_of_disk(&error) => Err((Fault::Failing, error.to_string())),
-        (Err(error), _) if is_of_disk(&error) => Err((Fault::ReadOnly, error.to_string())),
-        (Ok(()), Ok(found)) if found != data => Err((Fault::Failing, "it returns other data than it got".to_owned())),
-        (Ok(()) | Err(_), Ok(_) | Err(_)) => Ok(id),
-    }
-}
-
-/// Overwrites the file in place, which needs no free space on most file systems.
-fn write(path: &Path, data: &[u8]) -> io::Result<()> {
-    let file = File::options().write(true).create(true).truncate(false).open(path)?;
-    file.write_all_at(data, 0)?;
-    file.sync_data()
-}
-
-fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let file = File::open(path)?;
-    // Otherwise, the page cache would answer.
-    let _ = fadvise(&file, 0, None, Advice::DontNeed);
-    let mut data = Vec::new();
-    file.take(FILE_BYTES as u64).read_to_end(&mut data)?;
-    Ok(data)
-}
-
-fn is_of_disk(error: &io::Error) -> bool {
-    Errno::from_io_error(error).is_some_and(|errno| DISK_ERRORS.contains(&errno))
+    write_and_read(folder, is_of_disk).map(|()| id)
 }
 
 #[cfg(test)]
 mod tests {
+    use ipfs_node::disks::trial::FILE;
+
     use super::*;
 
     async fn fault(disks: &Disks) -> Option<Fault> {

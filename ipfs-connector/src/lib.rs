@@ -13,7 +13,7 @@
 //! - `holds/`: keeps these blocks until a pin does, or until the log ends their record. `hold_table/` stores the holds.
 //! - `freeing/`: tells garbage collection what to keep, collects by itself, and deletes purged pins.
 //! - `disks.rs` tries the disks, and `data_folder.rs` tells one that is not mounted from a new one. `stages.rs` opens and
-//!   closes the node accordingly.
+//!   closes the node accordingly. `layout/` adds and removes further disks, and moves the index.
 //! - `node/`: the trait `IpfsNode`, the adapter of the embedded node, and the other peers as a source of blocks.
 //!   `kubo/` is the adapter of Kubo, and `health.rs` knows whether the node is up.
 //! - `gateway/`: the port and the settings of the IPFS gateway.
@@ -42,6 +42,7 @@ mod hold_table;
 mod holds;
 mod informer;
 pub mod kubo;
+mod layout;
 mod metric_help;
 mod names;
 mod network;
@@ -63,10 +64,12 @@ pub use config::{Backend, Config};
 use data_folder::DataFolder;
 use disks::Disks;
 use freeing::{Collector, purges, reclaim};
+use futures::future::OptionFuture;
 use ipfs_gateway::Denylist;
 use ipfs_network::Mode;
 use ipfs_network::names::{Names, Records};
 use ipfs_node::EmbeddedNode;
+use layout::Layout;
 use network::Participant;
 use node::IpfsNode;
 use pinfold_common::byte_rate::ByteRate;
@@ -94,7 +97,7 @@ const PEERSET_FILE: &str = "peerset.pb";
 const GAUGE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs the connector until `shutdown`. A lock on its folder prevents a second instance.
-pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Result<()> {
+pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -> Result<()> {
     telemetry::describe(metric_help::TEXTS);
     let folder = config.folder.join(FOLDER);
     let _lock = files::lock_folder(&folder)?;
@@ -102,13 +105,40 @@ pub async fn run(config: Config, listeners: Listeners, shutdown: Shutdown) -> Re
     let own = config.tls.own();
     let file = folder.join(PEERSET_FILE);
     let peers = PeersHandle::follow(channels.clone(), own, config.consensus.clone(), file, shutdown.clone());
-    let store_folder = config.backend.store_folder();
-    let data_folder = store_folder.map(|store_folder| DataFolder::load(store_folder, &config.folder, &folder));
-    let disks = Disks::new(store_folder, &folder);
-    let surroundings = Surroundings { channels, peers, data_folder, disks, denylist: Denylist::default() };
-    let ran = tokio::select! {
-        ran = stages::run(&config, &listeners, &surroundings, &shutdown) => ran,
-        () = surroundings.disks.watch() => Ok(()),
+    let layout = match &config.backend {
+        Backend::Embedded(node) => Some(Layout::new(&config.folder, config.fixed_keys.clone(), node)),
+        Backend::Kubo(_) => None,
+    };
+    if let Some(layout) = &layout {
+        layout.clear_old_index().await;
+    }
+    let mut has_moved = false;
+    let ran = loop {
+        let store_folder = config.backend.store_folder();
+        let data_folder = store_folder.map(|store_folder| DataFolder::load(store_folder, &config.folder, &folder));
+        if let Some(data_folder) = data_folder.as_ref().filter(|_| has_moved) {
+            // A folder that has had the index before is empty if that is to be rebuilt.
+            data_folder.accept_new_disk(data_folder.path())?;
+        }
+        let surroundings = Surroundings {
+            channels: channels.clone(),
+            peers: peers.clone(),
+            data_folder,
+            layout: layout.clone(),
+            disks: Disks::new(store_folder, &folder),
+            denylist: Denylist::default(),
+        };
+        let ran = tokio::select! {
+            ran = stages::run_until_index_moves(&config, &listeners, &surroundings, &shutdown) => ran,
+            () = surroundings.disks.watch() => Ok(()),
+        };
+        match (&mut config.backend, &layout) {
+            (Backend::Embedded(node), Some(layout)) if ran.is_ok() && !shutdown.is_triggered() => {
+                has_moved = node.folder != layout.index();
+                node.folder = layout.index();
+            }
+            _ => break ran,
+        }
     };
     shutdown.trigger();
     ran
@@ -121,6 +151,7 @@ struct Surroundings {
     peers: PeersHandle,
     /// `None` with Kubo.
     data_folder: Option<DataFolder>,
+    layout: Option<Layout>,
     disks: Disks,
     denylist: Denylist,
 }
@@ -134,7 +165,7 @@ async fn run_with(
     surroundings: Surroundings,
     shutdown: Shutdown,
 ) -> Result<()> {
-    let Surroundings { channels, peers, data_folder, disks, denylist } = surroundings;
+    let Surroundings { channels, peers, data_folder, layout, disks, denylist } = surroundings;
     let own = config.tls.own();
     let folder = config.folder.join(FOLDER);
     let store = store::Store::open(&folder, config.tracker.policy, shutdown.clone()).await?;
@@ -263,6 +294,9 @@ async fn run_with(
         denylist,
         workers: node.workers().into_iter().chain(ipns.iter().map(|ipns| ipns.worker.clone())).collect(),
         data_folder: data_folder.clone(),
+        layout: layout.clone(),
+        disks: disks.clone(),
+        rescued_copies: Default::default(),
         trigger,
         challenges: config.challenges,
         peername: config.peername,
@@ -276,6 +310,12 @@ async fn run_with(
     let node_failures = tracker::node_failures::watch(store.clone(), health.clone(), stop());
     tasks.spawn(essential("node failures", node_failures, stop()));
     if let Some(node) = node.embedded().cloned() {
+        let (tracker, watched, end) = (tracker.clone(), node.clone(), stop());
+        let following = async move {
+            let tending = OptionFuture::from(layout.as_ref().map(|layout| layout.tend(&watched)));
+            end.race(async { tokio::join!(tracker::lost_disks::follow(&tracker, &watched), tending) }).await;
+        };
+        tasks.spawn(essential("disks", following, stop()));
         let maintenance = maintain(node, collector, folder.clone(), data_folder, stop());
         tasks.spawn(essential("automatic collection", maintenance, stop()));
     }

@@ -5,6 +5,7 @@ use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use ipfs_gateway::Denylist;
 use ipfs_network::names::Records;
 use ipfs_node::{EmbeddedConfig, EmbeddedNode, Reader, Sources};
@@ -21,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use crate::disks::{Failure, Fault};
 use crate::gateway::{BesideKubo, GatewayPorts, Holders, Pinset};
 use crate::kubo::KuboNode;
+use crate::layout::Layout;
 use crate::network::{self, Participant};
 use crate::node::{AbsentNode, PeerExchange};
 use crate::{Backend, Config, Listeners, Surroundings, run_with};
@@ -39,13 +41,30 @@ enum Stage {
     Absent(String),
 }
 
-/// Runs one stage after the other, until `shutdown` or an error that no disk explains.
-pub async fn run(
+/// Returns without an error also when an attempt to move the index has ended.
+pub async fn run_until_index_moves(
     config: &Config,
     listeners: &Listeners,
     surroundings: &Surroundings,
     shutdown: &Shutdown,
 ) -> Result<()> {
+    let Some(layout) = &surroundings.layout else { return run(config, listeners, surroundings, shutdown).await };
+    let end = shutdown.child();
+    let running = run(config, listeners, surroundings, &end).inspect(|_| end.trigger());
+    let (ran, moving) = tokio::join!(running, end.race(layout.due_move()).inspect(|_| end.trigger()));
+    let Some(moving) = moving.flatten().filter(|_| ran.is_ok() && !shutdown.is_triggered()) else {
+        return ran.and(shutdown.outcome());
+    };
+
+    let end = shutdown.child();
+    let why = format!("the index is moving to {}", moving.target.display());
+    let waiting = without_node(config.clone(), duplicate(listeners)?, surroundings, &why, &end);
+    let (ran, _) = tokio::join!(waiting, shutdown.race(layout.carry_out(moving)).inspect(|_| end.trigger()));
+    ran.and(shutdown.outcome())
+}
+
+/// Runs one stage after the other, until `shutdown` or an error that no disk explains.
+async fn run(config: &Config, listeners: &Listeners, surroundings: &Surroundings, shutdown: &Shutdown) -> Result<()> {
     // The failure with which not even a read-only node could run.
     let mut fatal = None;
     loop {
@@ -111,7 +130,9 @@ fn due_stage(config: &Config, surroundings: &Surroundings, now: &Stage, fatal: O
         Fault::ReadOnly if fatal != Some(&failure) => Stage::ReadOnly,
         // Closing the node would hang too.
         Fault::Hanging if has_node => now.clone(),
-        Fault::ReadOnly | Fault::Hanging | Fault::Failing | Fault::Vanished => Stage::Absent(failure.to_string()),
+        Fault::ReadOnly | Fault::Hanging | Fault::Failing | Fault::Vanished | Fault::Foreign => {
+            Stage::Absent(failure.to_string())
+        }
     }
 }
 
@@ -139,7 +160,9 @@ async fn with_node(
     shutdown: Shutdown,
 ) -> Result<()> {
     let (channels, peers, own) = (surroundings.channels.clone(), surroundings.peers.clone(), config.tls.own());
-    if let Some(data_folder) = &surroundings.data_folder {
+    let disks = surroundings.layout.as_ref().map(Layout::disks).unwrap_or_default();
+    // The loss of an index alone costs no block.
+    if let Some(data_folder) = surroundings.data_folder.as_ref().filter(|_| disks.is_empty()) {
         data_folder.note_if_emptied();
     }
     let gateway = match &config.gateway {
@@ -190,6 +213,8 @@ async fn with_node(
                 routers: config.routers.clone(),
                 shutdown: shutdown.clone(),
                 is_read_only,
+                disks,
+                owner: own.to_string(),
                 ..embedded
             };
             let node = EmbeddedNode::open(embedded, vec![others.clone()]).await?;

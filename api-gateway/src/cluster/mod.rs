@@ -24,7 +24,9 @@ use pinfold_common::tasks::finite;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::blocks_client::BlocksClient;
 use pinfold_proto::connector::challenges_client::ChallengesClient;
+use pinfold_proto::connector::disks_client::DisksClient;
 use pinfold_proto::connector::node_client::NodeClient;
+use pinfold_proto::connector::own_disks_client::OwnDisksClient;
 use pinfold_proto::connector::tracker_client::TrackerClient;
 use pinfold_proto::consensus::accounts_client::AccountsClient;
 use pinfold_proto::consensus::logs_client::LogsClient;
@@ -238,6 +240,14 @@ impl Cluster {
 
     pub fn tracker(&self, peer: &PeerInfo) -> TrackerClient<Channel> {
         TrackerClient::new(self.connector(&self.channels, peer)).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub fn disks(&self, peer: &PeerInfo) -> DisksClient<Channel> {
+        DisksClient::new(self.connector(&self.channels, peer))
+    }
+
+    pub fn own_disks(&self) -> OwnDisksClient<Channel> {
+        OwnDisksClient::new(self.own_connector(&self.channels))
     }
 
     pub fn own_tracker(&self) -> TrackerClient<Channel> {

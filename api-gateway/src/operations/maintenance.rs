@@ -22,7 +22,7 @@ use pinfold_proto::types::{
 };
 
 use super::audit::{self, CidList, peer_name};
-use super::{Operations, Permission};
+use super::{Entrance, Operations, Permission};
 use crate::auth::User;
 use crate::cluster::fanout::{self, Scope};
 use crate::cluster::{READ_DEADLINE, WRITE_DEADLINE};
@@ -136,21 +136,21 @@ impl Operations {
     }
 
     /// Says that `place` is empty because its disk is new. It is the data folder of this peer, or a target of backups.
-    pub async fn new_disk(&self, user: &User, place: &str) -> Result<api::NewDiskReply> {
+    pub async fn new_disk(&self, user: &User, entrance: Entrance, place: &str) -> Result<api::NewDiskReply> {
         user.require(Permission::Admin)?;
-        let accepted = self.accept_new_disk(place).await;
+        let accepted = self.accept_new_disk(entrance, place).await;
         audit::record(user, "accept a new disk", &shorten(place), &accepted);
         accepted
     }
 
-    async fn accept_new_disk(&self, place: &str) -> Result<api::NewDiskReply> {
+    async fn accept_new_disk(&self, entrance: Entrance, place: &str) -> Result<api::NewDiskReply> {
         if !place.starts_with('/') && !place.contains("://") {
             return Err(Error::invalid("place: must be an absolute path, or s3://<bucket>/<prefix>"));
         }
-        let request = NewDiskCall { folder: place.to_owned() };
+        let request = NewDiskCall { folder: place.to_owned(), is_local: entrance == Entrance::Socket };
         let folder = call("accept the new disk", WRITE_DEADLINE, self.cluster.node().new_disk(request)).await;
-        if folder.as_ref().is_ok_and(|reply| reply.was_absent) {
-            return Ok(api::NewDiskReply { data_folder: true, backup_target: false });
+        if let Some(reply) = folder.as_ref().ok().filter(|reply| reply.was_absent) {
+            return Ok(api::NewDiskReply { data_folder: true, backup_target: false, effect: reply.effect.clone() });
         }
 
         let record = async |request| {
@@ -172,7 +172,7 @@ impl Operations {
             // A paused schedule stays paused.
             let _ = schedule.change(Change::Start);
         }
-        Ok(api::NewDiskReply { data_folder: false, backup_target: true })
+        Ok(api::NewDiskReply { backup_target: true, ..api::NewDiskReply::default() })
     }
 
     pub async fn backups(&self, user: &User) -> Result<Vec<Backup>> {

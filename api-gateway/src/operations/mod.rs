@@ -7,6 +7,7 @@ mod accounts;
 pub mod add;
 mod audit;
 mod content;
+mod disks;
 mod fetching;
 mod health;
 mod invitation;
@@ -52,6 +53,7 @@ use crate::webhook::Webhook;
 
 pub use crate::index::{NameMatch, Query as SearchQuery};
 pub use content::ClusterBlocks;
+pub use disks::Entrance;
 pub use fetching::Fetched;
 pub use health::{Shortage, report_readiness};
 pub use ipfs_path::{check_path, clean_path};

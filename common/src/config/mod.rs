@@ -36,7 +36,7 @@ pub use secrets::{displayed_value, without_secrets};
 use serde_json::Value;
 pub use shared::{is_for_all_peers, shared_setting};
 pub use values::from_text;
-pub use write::{Overrides, update, write_new};
+pub use write::{Overrides, check_changeable, lock, update, write_new};
 
 use crate::machine::member::Member;
 use crate::machine::rotating_file::Limits;

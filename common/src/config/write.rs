@@ -8,6 +8,7 @@ use super::keys::{KEYS, Key, Use};
 use super::load::FILE_NAME;
 use super::tree::insert;
 use super::values::typed;
+use super::{File, Origin};
 use crate::{Error, Result, files};
 
 /// Configuration keys, each with the value to write instead of its default.
@@ -34,6 +35,29 @@ pub fn update(folder: &Path, overrides: Overrides) -> Result<()> {
     let unreadable = |error: &dyn std::fmt::Display| Error::invalid(format!("read {}: {error}", path.display()));
     let text = crate::text::read_to_string(&path).map_err(|error| unreadable(&error))?;
     write(folder, serde_json::from_str(&text).map_err(|error| unreadable(&error))?, overrides)
+}
+
+/// Keeps other programs from overwriting a change, until the result is dropped.
+pub fn lock(folder: &Path) -> Result<std::fs::File> {
+    let lock = std::fs::File::open(folder).map_err(|error| Error::invalid(format!("{}: {error}", folder.display())))?;
+    match lock.try_lock() {
+        Err(std::fs::TryLockError::WouldBlock) => Err(Error::unavailable("another command is changing it; try again")),
+        // Some network file systems cannot lock a folder.
+        Ok(()) | Err(std::fs::TryLockError::Error(_)) => Ok(lock),
+    }
+}
+
+/// Fails if a new value in `service.json` would have no effect.
+pub fn check_changeable(file: &File, key: &str) -> Result<()> {
+    if let Origin::Variable(variable) = file.origin(key)
+        && std::env::var_os(variable).is_some()
+    {
+        return Err(Error::invalid(format!("the variable {variable} overrides {FILE_NAME}; change or unset it")));
+    }
+    if key != "source" && !file.string("source")?.is_empty() {
+        return Err(Error::invalid("this peer reads its configuration from the URL in `source`; change it there"));
+    }
+    Ok(())
 }
 
 fn write(folder: &Path, mut tree: Value, overrides: Overrides) -> Result<()> {

@@ -3,6 +3,7 @@
 pub mod alert;
 pub mod content_backups;
 pub mod copies;
+pub mod disks;
 pub mod factors;
 pub mod identity;
 pub mod metric;

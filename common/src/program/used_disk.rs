@@ -3,19 +3,25 @@
 
 use std::path::Path;
 
-use crate::Result;
 use crate::config::File;
 use crate::machine::installation::used_disk_advice;
 use crate::machine::member::{CLEANED_FILE, MEMBER_FILE, PlannedJoin};
 use crate::machine::owner::as_owner_of;
 use crate::model::peerset::load_peerset;
+use crate::{Result, disk_label};
 
 /// The folders that every block store has.
 const STORE_FOLDERS: [&str; 2] = ["blocks", "incoming"];
 
 /// Whether an embedded node has used this folder.
 pub fn has_store(folder: &Path) -> bool {
-    STORE_FOLDERS.iter().all(|name| folder.join(name).is_dir())
+    STORE_FOLDERS.iter().all(|name| folder.join(name).is_dir()) || has_packs(folder)
+}
+
+/// Whether this is a labelled disk with content.
+pub fn has_packs(folder: &Path) -> bool {
+    let packs = std::fs::read_dir(folder.join("packs"));
+    folder.join(disk_label::FILE).exists() && packs.is_ok_and(|mut packs| packs.next().is_some())
 }
 
 /// For a command that chooses the data folder. Returns a warning if the peer will now wait.
@@ -51,8 +57,9 @@ fn is_embedded(file: &File) -> Result<bool> {
 }
 
 fn is_used(file: &File) -> Result<bool> {
-    let data = file.folder().join(file.string("ipfs.embedded.folder")?);
-    Ok(is_embedded(file)? && has_store(&data))
+    let mut folders = file.strings("ipfs.embedded.disks")?;
+    folders.push(file.string("ipfs.embedded.folder")?);
+    Ok(is_embedded(file)? && folders.iter().any(|folder| has_store(&file.folder().join(folder))))
 }
 
 fn plan_to_wait(folder: &Path) -> Result<Option<String>> {

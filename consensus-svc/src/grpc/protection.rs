@@ -2,7 +2,7 @@
 
 use pinfold_proto::consensus::protection_server::Protection;
 use pinfold_proto::consensus::standing_server::Standing;
-use pinfold_proto::consensus::{ReadinessCall, ReadinessReply};
+use pinfold_proto::consensus::{OnlyCopiesReply, OnlyOnCall, ReadinessCall, ReadinessReply};
 use pinfold_proto::types::{SurvivalCall, SurvivalReply};
 use tonic::{Request, Response, Status};
 
@@ -19,6 +19,11 @@ impl Services {
 impl Protection for Services {
     async fn survival(&self, request: Request<SurvivalCall>) -> Result<Response<SurvivalReply>, Status> {
         Ok(Response::new(survival::assess(&self.cluster, self.is_ready(), request.into_inner()).await?))
+    }
+
+    async fn only_on(&self, request: Request<OnlyOnCall>) -> Result<Response<OnlyCopiesReply>, Status> {
+        let OnlyOnCall { peer_id, after } = request.into_inner();
+        Ok(Response::new(survival::only_copies::list(&self.cluster, &peer_id.into(), after).await?))
     }
 }
 

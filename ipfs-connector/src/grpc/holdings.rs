@@ -173,12 +173,15 @@ async fn has_block(shared: &Shared, cid: &Cid, needed_pin: Option<PinMode>) -> R
     if let Some(mode) = needed_pin
         && !shared.node.pin_state(cid).await?.covers(mode)
     {
-        return Ok(false);
+        return match shared.node.embedded() {
+            Some(node) => shared.rescued_copies.has(node, *cid, mode).await,
+            None => Ok(false),
+        };
     }
     Ok(shared.node.get_block_local(cid).await?.is_some())
 }
 
-fn check_count(items: usize) -> Result<(), ConnectorError> {
+pub(super) fn check_count(items: usize) -> Result<(), ConnectorError> {
     if items > MAX_ITEMS {
         return Err(ConnectorError::Invalid(format!("holdings: {items} CIDs given, at most {MAX_ITEMS} allowed")));
     }

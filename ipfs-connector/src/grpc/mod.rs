@@ -2,6 +2,7 @@
 
 mod blocks;
 mod challenges;
+mod disks;
 mod followers;
 mod holdings;
 mod node;
@@ -19,18 +20,23 @@ use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::connector::blocks_server::BlocksServer;
 use pinfold_proto::connector::challenges_server::ChallengesServer;
+use pinfold_proto::connector::disks_server::DisksServer;
 use pinfold_proto::connector::holdings_server::HoldingsServer;
 use pinfold_proto::connector::node_server::NodeServer;
 use pinfold_proto::connector::outside_server::OutsideServer;
+use pinfold_proto::connector::own_disks_server::OwnDisksServer;
 use pinfold_proto::connector::tracker_server::TrackerServer;
 use tonic::service::Routes;
 
 use crate::data_folder::DataFolder;
+use crate::disks::Disks;
 use crate::freeing::Collector;
 use crate::health::Health;
+use crate::layout::Layout;
 use crate::node::IpfsNode;
 use crate::receiving::Uploads;
 use crate::tracker::Tracker;
+use crate::tracker::rescued::RescuedCopies;
 use crate::trigger::Trigger;
 
 /// State that all handlers share.
@@ -52,6 +58,9 @@ pub struct Shared {
     pub workers: Vec<pinfold_common::program::workers::Worker>,
     /// `None` with Kubo.
     pub data_folder: Option<DataFolder>,
+    pub layout: Option<Layout>,
+    pub disks: Disks,
+    pub rescued_copies: RescuedCopies,
     pub trigger: Trigger,
     pub challenges: Option<pinfold_common::security::acme::Challenges>,
     pub peername: String,
@@ -76,5 +85,7 @@ pub fn routes(shared: Shared, folder: &Path) -> Routes {
         .add_service(
             HoldingsServer::new(holdings::HoldingsService(shared.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES),
         )
+        .add_service(DisksServer::new(disks::DisksService(shared.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES))
+        .add_service(OwnDisksServer::new(disks::DisksService(shared.clone())))
         .add_service(BlocksServer::new(blocks::BlocksService(shared)).max_decoding_message_size(MAX_MESSAGE_BYTES))
 }

@@ -105,11 +105,20 @@ impl Node for NodeService {
     }
 
     async fn new_disk(&self, request: Request<NewDiskCall>) -> Result<Response<NewDiskReply>, Status> {
-        let was_absent = match &self.0.data_folder {
-            Some(folder) => folder.accept_new_disk(&request.get_ref().folder)?,
-            None => false,
+        let NewDiskCall { folder, is_local } = request.into_inner();
+        let Some((data_folder, layout)) = self.0.data_folder.as_ref().zip(self.0.layout.as_ref()) else {
+            return Ok(Response::new(NewDiskReply::default()));
         };
-        Ok(Response::new(NewDiskReply { was_absent }))
+        if let Some(node) = self.0.node.embedded()
+            && layout.replace(node, &folder, is_local).await?
+        {
+            let effect = format!("the peer stores blocks in {folder} again, and has given up the old disk");
+            return Ok(Response::new(NewDiskReply { was_absent: true, effect }));
+        }
+        let has_disks = layout.disks().iter().any(|disk| *disk != layout.index());
+        let effect =
+            if has_disks { format!("the peer rebuilds its index in {folder} from its disks") } else { String::new() };
+        Ok(Response::new(NewDiskReply { was_absent: data_folder.accept_new_disk(&folder)?, effect }))
     }
 
     async fn forward(&self, request: Request<Streaming<ForwardCall>>) -> Result<Response<Self::ForwardStream>, Status> {

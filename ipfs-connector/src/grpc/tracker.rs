@@ -151,6 +151,11 @@ impl Tracker for TrackerService {
             let absent_folder = folder.path().to_owned();
             return Ok(Response::new(NodeSettingsReply { backend, absent_folder, ..NodeSettingsReply::default() }));
         }
+        let several = node.embedded().filter(|node| !node.store().is_plain());
+        let disks = match several {
+            Some(node) => crate::layout::reports::described(node).await?,
+            None => Vec::new(),
+        };
         let remains = node.embedded().map(|node| node.remains()).unwrap_or_default();
         let (stat, connections, maximum) = tokio::join!(node.repo_stat(), node.swarm_peers(), node.max_connections());
         let stat = stat.map_err(ConnectorError::from)?;
@@ -175,6 +180,8 @@ impl Tracker for TrackerService {
             unpinned: self.0.collector.holds.unpinned_content().await,
             absent_folder: String::new(),
             disk_failure: String::new(),
+            disks,
+            index: several.and(self.0.layout.as_ref()).map(|layout| layout.describe_index(several)),
             emptied_seconds: data_folder.map_or(0, |folder| folder.emptied_seconds()),
             remains: remains.iter().map(|path| path.display().to_string()).collect(),
         }))

@@ -135,6 +135,7 @@ impl TestPeer {
 
     fn config(&self) -> Config {
         Config {
+            fixed_keys: Default::default(),
             tls: Tls::new(&self.secret, &self.identity, ServiceKind::Connector).unwrap(),
             folder: self.folder.path().to_owned(),
             challenges: None,
@@ -182,6 +183,7 @@ impl TestPeer {
             channels: channels.clone(),
             peers: self.peers.clone(),
             data_folder: None,
+            layout: None,
             disks: Default::default(),
             denylist: Default::default(),
         };

@@ -21,7 +21,7 @@ use super::meter::{self, Meter};
 use super::running::StopReason;
 use super::scheduler::{EndedAttempt, Event, Start};
 use super::worker::Worker;
-use super::{LOOK_UP_DEADLINE, displacing};
+use super::{LOOK_UP_DEADLINE, displacing, lost_disks};
 use crate::node::{NodeError, PinAdd, PinEvent, PinEvents, PinProgress, PinState};
 use crate::tracker::plan::item::{Fetched, Item, Operation, Ownership, PriorityClass};
 use crate::tracker::plan::operation::Outcome;
@@ -96,6 +96,9 @@ async fn carry_out(worker: Arc<Worker>, start: Start, stopped: oneshot::Receiver
 
 /// Fails if the quota has stopped the pin.
 async fn pin(worker: &Worker, item: &Item, cid: Cid, fetched: &mut Fetched) -> Result<Outcome, Outcome> {
+    if let Some(postponed) = wait_for_disk(worker, item, cid).await {
+        return Ok(postponed);
+    }
     let is_metered = types::Pin::decode(item.pin.as_slice()).is_ok_and(|pin| pin.metered) && !item.keeps_only_root();
     let mut meter = is_metered.then(|| Meter::new(worker.consensus.clone(), cid, worker.unreported.clone()));
     if let Some(meter) = &mut meter {
@@ -133,6 +136,16 @@ async fn pin(worker: &Worker, item: &Item, cid: Cid, fetched: &mut Fetched) -> R
     allowed.map(|()| outcome)
 }
 
+/// A disk that is only absent may bring the blocks of a damaged copy back.
+async fn wait_for_disk(worker: &Worker, item: &Item, cid: Cid) -> Option<Outcome> {
+    let node = worker.node.embedded().filter(|_| item.is_damaged())?;
+    let awaited = node.store().awaited_disk(&cid, item.mode).await.ok()??;
+    // Other damage may be unknown to the index, so the reason must survive the wait.
+    let reason = if lost_disks::needs_refill(item) { lost_disks::WHY } else { "a block is missing or damaged" };
+    let why = format!("{reason}; the repair waits for the disk with {}", awaited.folder.display());
+    Some(Outcome::Postponed { why, delay: awaited.time_left })
+}
+
 /// Makes a pin that a quota has stopped protect no more than it is charged for. Otherwise, one small block could keep
 /// any amount of removed content.
 async fn limit_to_charge(worker: &Worker, item: &Item, cid: Cid) {
@@ -160,6 +173,9 @@ async fn start_pin(worker: &Worker, item: &Item, cid: Cid) -> Result<PinEvents, 
         let is_narrowing = item.mode == PinMode::Direct && state == PinState::Recursive;
         if is_narrowing && item.ownership == Ownership::Claimed {
             remove(worker, &cid, item.ownership).await?;
+        } else if lost_disks::needs_refill(item) && state.is(item.mode) {
+            let rate = Some(worker.repair_rate.clone());
+            return Ok(worker.node.pin_add(PinAdd { rate, is_refill: true, ..request(item, cid) }));
         } else if is_narrowing || (item.is_damaged() && state.is(item.mode)) {
             return Ok(worker.repairs.start(cid, item.mode));
         }

@@ -71,6 +71,9 @@ impl Tracker {
                 && copy::condition(item.attempts, item.reason) != Condition::Failed;
             return if may_have_blocks && !self.lacks_root(&item.cid).await { Answer::Unfinished } else { Answer::No };
         }
+        if !self.has_its_disks(item).await {
+            return Answer::Unknown;
+        }
         if asked.hashed_since > 0 && !self.queue.hashed().is_since(&item.cid, asked.hashed_since) {
             if position.max(item.revision) >= asked.hashed_since {
                 self.verifier.request(&item.cid);
@@ -89,6 +92,13 @@ impl Tracker {
                 Answer::Unknown
             }
         }
+    }
+
+    /// The table hears of a lost disk only when the index has marked its blocks.
+    async fn has_its_disks(&self, item: &Item) -> bool {
+        let Some(node) = self.node.embedded().filter(|node| node.store().has_lost_disk()) else { return true };
+        let Ok(cid) = cid_from_bytes(&item.cid) else { return false };
+        matches!(tokio::time::timeout(MARK_DEADLINE, node.store().is_whole(&cid)).await, Ok(Ok(true)))
     }
 
     /// Whether this peer has nothing of a pin. A copy whose root block is lost may still have all the others.

@@ -48,6 +48,10 @@ impl Probe {
             self.health.set_disk_failure(disk_failure.clone());
             self.health
                 .set_unreadable(self.node.absence().or(disk_failure.clone().filter(|why| !self.is_read_only(why))));
+            // The copies on each of several disks have their own statuses.
+            let lacks_disk = self.node.embedded().is_some_and(|node| !node.store().has_working_disk());
+            let disk_failure =
+                disk_failure.or(lacks_disk.then(|| "none of its disks works; see `ctl disks ls`".to_owned()));
             let asked_at = Instant::now();
             let asking =
                 async { disk_failure.map_or(Ok(()), |why| Err(NodeError::Down(why))).and(self.node.id().await) };

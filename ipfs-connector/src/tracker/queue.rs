@@ -393,7 +393,15 @@ fn count(item: &Item, outcome: &Outcome) {
             let cid = cid_from_bytes(&item.cid).map(|cid| cid.to_string()).unwrap_or_default();
             tracing::debug!(cid, ?operation, attempts = item.attempts + 1, error, "attempt failed");
         }
-        (Outcome::NodeDown(_) | Outcome::Unpinned | Outcome::Claim(_) | Outcome::Lost | Outcome::Damaged(_), _) => {}
+        (
+            Outcome::NodeDown(_)
+            | Outcome::Unpinned
+            | Outcome::Claim(_)
+            | Outcome::Lost
+            | Outcome::Damaged(_)
+            | Outcome::Postponed { .. },
+            _,
+        ) => {}
     }
 }
 

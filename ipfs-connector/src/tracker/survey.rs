@@ -73,6 +73,10 @@ impl Survey {
     /// Reads the roots of the copies that follow the CID `after`. This notices a node that has lost all of its blocks,
     /// for example because their disk is not mounted.
     async fn sample_has_gap(&self, after: &mut CidBytes) -> bool {
+        // The node knows which copies a lost disk concerns.
+        if self.node.embedded().is_some_and(|node| node.store().has_lost_disk()) {
+            return false;
+        }
         let items = self.store.page(after, TrackerStatus::Pinned.bit(), SAMPLE_SIZE).await.unwrap_or_default();
         // After the last page, the next sample starts from the beginning.
         *after = items.get(SAMPLE_SIZE - 1).map(|item| item.cid.clone()).unwrap_or_default();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
+use ipfs_node::EmbeddedNode;
 use moka::sync::Cache;
 use parking_lot::Mutex;
 use pinfold_common::Cid;
@@ -17,8 +18,8 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::PAGE;
 use super::queue::{Queue, update_rows};
+use super::{PAGE, lost_disks};
 use crate::error::Result;
 use crate::node::{Check, IpfsNode, NodeError, VerifyEvent};
 use crate::tracker::plan::item::Item;
@@ -159,6 +160,9 @@ impl Verifier {
             }
         };
 
+        let has_lost_disk = |node: &EmbeddedNode| node.store().has_lost_disk() && !node.store().has_unrecorded_damage();
+        let why =
+            if self.node.embedded().is_some_and(has_lost_disk) { format!("{}: {why}", lost_disks::WHY) } else { why };
         // The pin may have changed during the check.
         let now = self.store.get(std::slice::from_ref(&item.cid)).await?.remove(&item.cid);
         if let Some(now) = now.filter(|now| now.is_complete() && now.mode == item.mode) {
@@ -169,12 +173,20 @@ impl Verifier {
 
     /// Marks those of these copies as damaged that still count.
     pub async fn mark_all_damaged(&self, pins: &[Cid]) -> Result<()> {
+        self.mark_all(pins, "a block is missing or damaged").await
+    }
+
+    pub async fn mark_all(&self, pins: &[Cid], why: &str) -> Result<()> {
         for pins in pins.chunks(PAGE) {
             let cids = CidBytes::from_parsed(pins);
             let items = self.store.get(&cids).await?;
-            for item in items.values().filter(|item| item.is_complete()) {
-                self.mark_damaged(item, "a block is missing or damaged".to_owned()).await?;
-            }
+            let complete: Vec<&Item> = items.values().filter(|item| item.is_complete()).collect();
+            let Some(first) = complete.first() else { continue };
+            let rules = self.store.rules();
+            let damaged = |item: &Item| operation::apply_outcome(item, Outcome::Damaged(why.to_owned()), &rules, 0.0);
+            let updates = complete.iter().map(|item| RowUpdate::new(item, damaged(item))).collect();
+            update_rows(&self.store, &self.queue, updates).await?;
+            tracing::error!(cid = %cid_from_bytes(&first.cid)?, why, copies = complete.len(), "a copy is damaged; repairing it");
         }
         Ok(())
     }

@@ -12,9 +12,13 @@ use tonic::{Request, Response, Status};
 
 use super::user_of;
 use crate::cluster::fanout::Scope;
-use crate::operations::Operations;
+use crate::operations::{Entrance, Operations};
 
 pub struct ClusterApi(pub Operations);
+
+fn entrance_of<T>(request: &Request<T>) -> Entrance {
+    if request.extensions().get::<pinfold_http::LocalUser>().is_some() { Entrance::Socket } else { Entrance::Port }
+}
 
 #[tonic::async_trait]
 impl cluster_server::Cluster for ClusterApi {
@@ -166,7 +170,23 @@ impl cluster_server::Cluster for ClusterApi {
     }
 
     async fn new_disk(&self, request: Request<api::NewDiskRequest>) -> Result<Response<api::NewDiskReply>, Status> {
-        Ok(Response::new(self.0.new_disk(&user_of(&request)?, &request.get_ref().place).await?))
+        Ok(Response::new(self.0.new_disk(&user_of(&request)?, entrance_of(&request), &request.get_ref().place).await?))
+    }
+
+    async fn disks(&self, request: Request<api::DisksRequest>) -> Result<Response<api::DisksReply>, Status> {
+        let peers = self.0.disks(&user_of(&request)?, Scope::of(request.get_ref().local)).await?;
+        Ok(Response::new(api::DisksReply { peers }))
+    }
+
+    async fn disk_loss(&self, request: Request<api::DiskLossRequest>) -> Result<Response<api::DiskLossReply>, Status> {
+        Ok(Response::new(self.0.disk_loss(&user_of(&request)?, request.into_inner()).await?))
+    }
+
+    async fn change_disks(
+        &self,
+        request: Request<types::DiskChange>,
+    ) -> Result<Response<types::DiskChangeReply>, Status> {
+        Ok(Response::new(self.0.change_disks(&user_of(&request)?, entrance_of(&request), request.into_inner()).await?))
     }
 
     async fn change_worker(

@@ -10,6 +10,7 @@ mod assets;
 mod choices;
 mod controls;
 mod cookies;
+mod disks;
 mod files;
 mod layout;
 mod live;

@@ -31,7 +31,9 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let id = parse_peer_id(text)?;
     let picture = web.observed.picture(&web.operations, &visitor.user).await?;
     let peer = picture.peer(&id).ok_or_else(|| Error::not_found(format!("{id} is not a member of the cluster")))?;
-    let workers = web.operations.workers_of(&visitor.user, peer.info).await?;
+    let (user, operations) = (&visitor.user, &web.operations);
+    let (workers, disks) =
+        tokio::try_join!(operations.workers_of(user, peer.info), operations.disks_of(user, peer.info))?;
     let markup = html! {
         h1 { (peer.name) }
         p.lead { (tag(peer.tone, &peer.state)) " " code { (id.to_string()) } }
@@ -56,6 +58,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
             }
             @if visitor.may(Permission::Admin) { (service(visitor, &peer)) }
         }
+        (super::disks::section(&disks, picture.now))
         (maintenance(&workers))
     };
     Ok(Content { title: peer.name.clone(), section: Section::Peers, pace: Pace::Always, markup })

@@ -429,8 +429,11 @@ pub const KEYS: &[Key] = keys! {
     /// Also fetch content from providers with private addresses. Anybody can announce a private address, and thereby make
     /// this peer send requests into your network.
     "ipfs.allow_private_providers", Bool, "false", Hidden;
-    /// Folder in which the node stores its blocks, relative to the peer's folder.
+    /// Folder in which the node stores its blocks and their index, relative to the peer's folder. With `disks`, it has
+    /// only the index.
     "ipfs.embedded.folder", Text, "\"ipfs\"", Hidden;
+    /// Folders for the blocks, one on each disk. `ctl init --data` and `ctl disks` write this list.
+    "ipfs.embedded.disks", Texts, "[]", Hidden;
     /// Maximum size of all blocks. If 0, the node may use 90 % of the disk space that other files leave.
     "ipfs.embedded.storage_max_bytes", Size, "0", Hidden;
     /// Maximum size of the cache of content that readers have fetched from the IPFS network. It gets only space that
@@ -616,7 +619,7 @@ pub const KEYS: &[Key] = keys! {
     /// Time after which a published value expires. The peer publishes the value twice in this time.
     "informer.numpin.metric_ttl", Duration, "\"10s\"", Hidden;
 
-    /// How long a peer must be down before other peers replace its copies.
+    /// How long a peer must be down before other peers replace its copies. The same holds for one of several disks.
     "repin.grace", Duration, "\"10m0s\"", Shown;
     /// How long an IPFS node may be down before others replace its copies. 0 means that its copies are never replaced.
     "repin.ipfs_down_after", Duration, "\"1h0m0s\"", Shown;

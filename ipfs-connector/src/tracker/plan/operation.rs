@@ -270,6 +270,11 @@ pub enum Outcome {
     Lost,
     /// A check found that a block of a pinned copy is missing or damaged.
     Damaged(String),
+    /// The repair of a copy waits for a disk. This does not count as an attempt.
+    Postponed {
+        why: String,
+        delay: Duration,
+    },
 }
 
 /// Applies the outcome of an attempt, and returns the new state of the item. `jitter` is from 0 to 1.
@@ -334,6 +339,11 @@ pub fn apply_outcome(before: &Item, outcome: Outcome, rules: &Rules, jitter: f64
             item.error = "the IPFS node lost this pin; pinning it again".to_owned();
             item.next_try_ms = Some(rules.now_ms);
             item.fetched = Fetched::default();
+        }
+        Outcome::Postponed { why, delay } => {
+            item.status = TrackerStatus::PinError;
+            item.error = shorten(why);
+            item.next_try_ms = Some(rules.now_ms.saturating_add(delay.as_millis() as i64));
         }
         Outcome::Damaged(error) => {
             item.status = TrackerStatus::PinError;

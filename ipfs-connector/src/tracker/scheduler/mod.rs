@@ -386,6 +386,7 @@ impl Scheduler {
             | Outcome::Failed { .. }
             | Outcome::Refused(_)
             | Outcome::Lost
+            | Outcome::Postponed { .. }
             | Outcome::Damaged(_) => {}
         }
         let Some(current) = self.in_flight.get_mut(&cid) else { return };
