@@ -41,6 +41,7 @@ pub fn settings(name: &str, node: &NodeSettingsReply, members: u64, now: i64) ->
     ]
     .into_iter()
     .flatten()
+    .chain(super::disks::findings(name, node))
     .collect()
 }
 

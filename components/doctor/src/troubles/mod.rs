@@ -3,6 +3,7 @@
 //! Other peers show these findings too, so they name the peer.
 
 mod certificates;
+mod disks;
 mod followers;
 mod ipfs;
 mod machine;

@@ -243,6 +243,11 @@ fn is_explained(finding: &Finding, verdict: &Verdict, own: PeerId) -> bool {
     let about =
         |peer: PeerId| verdict.findings.iter().map(|(_, other)| other).filter(move |other| other.peer == Some(peer));
     let has = |kinds: &[&str]| about(peer).any(|other| kinds.contains(&other.kind.as_str()));
+    // The finding about one of several disks has a subject, and explains nothing about the whole peer.
+    let has_lost_store = || {
+        about(peer)
+            .any(|other| ["absent-disk", "failed-disk"].contains(&other.kind.as_str()) && other.subject.is_empty())
+    };
     match finding.kind.as_str() {
         UNKNOWN => about(peer).any(|other| other.severity == Severity::Failure),
         NEARLY_FULL => {
@@ -250,13 +255,9 @@ fn is_explained(finding: &Finding, verdict: &Verdict, own: PeerId) -> bool {
         }
         "not-ready" => has(&["lost-entries", "behind"]),
         "no-leader" => peer != own && about(own).any(|other| other.kind == "no-leader"),
-        alerts::KIND if finding.subject == pinfold_common::model::alert::IPFS => {
-            has(&["ipfs", "absent-disk", "failed-disk"])
-        }
-        alerts::KIND if finding.subject.starts_with(pinfold_common::model::alert::METRIC_PREFIX) => {
-            has(&["absent-disk", "failed-disk"])
-        }
-        alerts::KIND if finding.subject == pinfold_common::model::alert::FULL => has(&["absent-disk", "failed-disk"]),
+        alerts::KIND if finding.subject == pinfold_common::model::alert::IPFS => has(&["ipfs"]) || has_lost_store(),
+        alerts::KIND if finding.subject.starts_with(pinfold_common::model::alert::METRIC_PREFIX) => has_lost_store(),
+        alerts::KIND if finding.subject == pinfold_common::model::alert::FULL => has_lost_store(),
         alerts::KIND => about(peer).any(|other| other.kind == "service" && other.subject == finding.subject),
         _ => false,
     }
