@@ -1,26 +1,86 @@
 //! Checks a folder that is to hold the content of an embedded node. The node makes its folder private, and takes all
 //! files in it for its own.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use pinfold_common::config::File;
+use pinfold_common::disk_label::{self, Label, MAX_DISKS, SUBFOLDER};
+use pinfold_common::files::create_private_folder;
 use pinfold_common::program::used_disk::{self, has_store};
 use pinfold_common::{Error, Result};
 
 use crate::output;
 
-/// The folder that is used within one that has other files.
-const SUBFOLDER: &str = "pinfold";
 /// A lower limit for the content is a mistake.
 pub const MIN_CAPACITY_BYTES: u64 = 1_000_000;
 
 /// Returns the folder for `--data`: the given one, or a subfolder if it has other files.
 pub fn choose(given: &Path) -> Result<PathBuf> {
-    // In service.json, a relative path would mean a folder in that of the peer.
-    let folder = std::path::absolute(given).map_err(|error| Error::invalid(error.to_string()))?;
+    let folder = absolute(given)?;
     let folder = if has_other_files(&folder)? { folder.join(SUBFOLDER) } else { folder };
     check(&folder)?;
     Ok(folder)
+}
+
+/// In service.json, a relative path would mean a folder in that of the peer.
+pub fn absolute(given: &Path) -> Result<PathBuf> {
+    let mut folder = std::path::absolute(given).map_err(|error| Error::invalid(error.to_string()))?;
+    if folder.components().any(|part| part == Component::ParentDir)
+        && let Some((parent, name)) = folder.parent().zip(folder.file_name())
+    {
+        folder = parent.canonicalize().unwrap_or_else(|_| parent.to_owned()).join(name);
+    }
+    Ok(folder.components().collect())
+}
+
+/// Checks the disks of a new peer, and returns the one that has the index of an earlier peer.
+pub fn check_disks<'a>(disks: &'a [PathBuf], index: Option<&PathBuf>) -> Result<Option<&'a PathBuf>> {
+    if disks.len() > MAX_DISKS {
+        return Err(Error::invalid(format!("a peer can have at most {MAX_DISKS} disks")));
+    }
+    let real = |folder: &PathBuf| match folder.parent().zip(folder.file_name()).filter(|_| !folder.exists()) {
+        Some((parent, name)) => parent.canonicalize().unwrap_or_else(|_| parent.to_owned()).join(name),
+        None => folder.canonicalize().unwrap_or_else(|_| folder.clone()),
+    };
+    let all: Vec<PathBuf> = disks.iter().chain(index).map(real).collect();
+    for (at, folder) in all.iter().enumerate() {
+        if let Some(other) = all[..at].iter().find(|other| folder.starts_with(other) || other.starts_with(folder)) {
+            return Err(Error::invalid(format!(
+                "{} and {} overlap; give each its own folder",
+                other.display(),
+                folder.display()
+            )));
+        }
+    }
+
+    // A store of an earlier release has no label, and no further disks.
+    let owner = |disk: &PathBuf| Label::read(disk).ok().flatten().map_or_else(disk_label::new_id, |label| label.store);
+    let used: Vec<(&PathBuf, i64)> =
+        disks.iter().filter(|disk| has_store(disk)).map(|disk| (disk, owner(disk))).collect();
+    if let Some([(one, _), (other, _)]) = used.windows(2).find(|pair| pair[0].1 != pair[1].1) {
+        return Err(Error::invalid(format!(
+            "{} and {} have the content of different peers; a peer can adopt the disks of only one",
+            one.display(),
+            other.display()
+        )));
+    }
+    let with_index = disks.iter().find(|disk| ["store.db", "index.db"].iter().any(|name| disk.join(name).exists()));
+    if let Some(disk) = with_index.filter(|_| index.is_some()) {
+        let disk = disk.display();
+        return Err(Error::invalid(format!(
+            "{disk} has an index; leave out --index, and run `ctl disks move-index` later"
+        )));
+    }
+    Ok(with_index)
+}
+
+/// Marks the new ones of these folders as disks. The peer writes to no folder without a label.
+pub fn label_new(disks: &[PathBuf]) -> Result<()> {
+    for disk in disks.iter().filter(|disk| !has_store(disk)) {
+        let labelled = create_private_folder(disk).and_then(|()| Label::blank().write(disk));
+        labelled.map_err(|error| Error::invalid(format!("{}: {error}", disk.display())))?;
+    }
+    Ok(())
 }
 
 /// Fails unless the folder is new, empty or a block store.
@@ -52,7 +112,9 @@ fn warn(warning: Option<String>) {
 
 fn has_other_files(folder: &Path) -> Result<bool> {
     match std::fs::read_dir(folder) {
-        Ok(mut entries) => Ok(entries.next().is_some() && !has_store(folder)),
+        Ok(mut entries) => {
+            Ok(entries.next().is_some() && !has_store(folder) && !folder.join(disk_label::FILE).exists())
+        }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(Error::invalid(format!("{}: {error}", folder.display()))),
     }

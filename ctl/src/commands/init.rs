@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use super::{config, invited};
 use crate::cli::Global;
 use crate::client::{Failure, Outcome};
+use crate::commands::config::{DATA_FOLDER, DISKS};
 use crate::local::LocalError;
 use crate::local::as_kubo;
 use crate::local::cluster::addresses;
@@ -28,6 +29,7 @@ use crate::local::network::{self, Exposure, Network};
 use crate::local::peer::describe_addresses;
 use crate::local::ports::Ports;
 use crate::{data_folder, output};
+use pinfold_common::model::disks::INDEX_FOLDER;
 
 /// Maximum length of an invitation on standard input.
 const MAX_INVITATION_BYTES: u64 = 64 * 1024;
@@ -80,9 +82,13 @@ pub struct Machine {
     #[arg(long, value_name = "NAME")]
     pub zone: Option<String>,
     /// Folder in which the embedded node stores content, such as one on a data disk. If it has other files, its
-    /// subfolder `pinfold` is used [default: in the peer's folder]
+    /// subfolder `pinfold` is used. Repeat it for each disk [default: in the peer's folder]
     #[arg(long, value_name = "FOLDER")]
-    pub data: Option<PathBuf>,
+    pub data: Vec<PathBuf>,
+    /// Folder for the index of the content, such as one on an SSD [default: beside the content, or with several disks in
+    /// the peer's folder]
+    #[arg(long, value_name = "FOLDER", requires = "data")]
+    pub index: Option<PathBuf>,
     /// Most content that the embedded node stores, such as 2TB [default: 90 % of the space that other files leave]
     #[arg(long, value_name = "SIZE")]
     pub capacity: Option<String>,
@@ -249,6 +255,10 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
         new.save(folder).map_err(failed)?;
         output::note(format_args!("new identity written to {} ({})", identity.display(), new.peer_id));
     }
+    let disks =
+        keys.iter().find(|(key, _)| *key == DISKS).and_then(|(_, disks)| serde_json::from_value(disks.clone()).ok());
+    let disks: Vec<PathBuf> = disks.unwrap_or_default();
+    data_folder::label_new(&Vec::from_iter(disks.iter().map(|disk| folder.join(disk)))).map_err(failed)?;
     write_new(folder, keys).map_err(failed)?;
     output::note(format_args!("configuration written to {}.", folder.join(FILE_NAME).display()));
     PlannedJoin::remove(folder).map_err(failed)?;
@@ -354,8 +364,8 @@ fn configuration_with(settings: &Overrides) -> File {
 /// The settings for `--data` and `--capacity`.
 fn storage(machine: &Machine, file: &File) -> Outcome<Overrides> {
     let is_embedded = file.string("ipfs.backend").is_ok_and(|backend| backend == "embedded");
-    if !is_embedded && (machine.data.is_some() || machine.capacity.is_some()) {
-        let flag = if machine.data.is_some() { "reading --data" } else { "reading --capacity" };
+    if !is_embedded && (!machine.data.is_empty() || machine.capacity.is_some()) {
+        let flag = if !machine.data.is_empty() { "reading --data" } else { "reading --capacity" };
         return Err(Failure::local(flag, "needs --ipfs embedded; Kubo has its own settings"));
     }
     let mut keys = Overrides::new();
@@ -366,11 +376,22 @@ fn storage(machine: &Machine, file: &File) -> Outcome<Overrides> {
         }
         keys.push(("ipfs.embedded.storage_max_bytes", json!(bytes)));
     }
-    if let Some(data) = &machine.data {
-        let data = data_folder::choose(data).map_err(|error| Failure::local("reading --data", error))?;
-        let text = data.to_str().ok_or_else(|| Failure::local("reading --data", "the path must be UTF-8"))?;
-        output::note(format_args!("content is stored in {text}"));
-        keys.push(("ipfs.embedded.folder", json!(text)));
+    let choose = |flag: &str, given: &PathBuf| {
+        let folder = data_folder::choose(given).map_err(|error| Failure::local(flag, error))?;
+        folder.to_str().ok_or_else(|| Failure::local(flag, "the path must be UTF-8"))?;
+        Outcome::Ok(folder)
+    };
+    let disks: Vec<PathBuf> = machine.data.iter().map(|data| choose("reading --data", data)).collect::<Outcome<_>>()?;
+    let index = machine.index.as_ref().map(|index| choose("reading --index", index)).transpose()?;
+    let with_index =
+        data_folder::check_disks(&disks, index.as_ref()).map_err(|error| Failure::local("reading --data", error))?;
+    disks.iter().for_each(|disk| output::note(format_args!("content is stored in {}", disk.display())));
+    match (disks.as_slice(), index.as_ref().or(with_index)) {
+        ([], _) => {}
+        ([only], _) if index.is_none() => keys.push((DATA_FOLDER, json!(only))),
+        (_, index) => {
+            keys.extend([(DISKS, json!(disks)), (DATA_FOLDER, index.map_or(json!(INDEX_FOLDER), |index| json!(index)))])
+        }
     }
     Ok(keys)
 }

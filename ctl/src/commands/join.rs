@@ -44,7 +44,7 @@ pub fn run(global: &Global, arguments: Join) -> Outcome {
         }
         output::note(format_args!("using the existing configuration in {}", path.display()));
         let Machine { zone, data, capacity, .. } = &arguments.machine;
-        if zone.is_some() || data.is_some() || capacity.is_some() {
+        if zone.is_some() || !data.is_empty() || capacity.is_some() {
             output::note("--zone, --data and --capacity apply only to a new peer; use `ctl config set` for this one");
         }
         if arguments.machine.as_kubo && !as_kubo::is_on(&file) {

@@ -9,6 +9,7 @@ mod config;
 mod daemon;
 mod debug;
 mod diff;
+mod disks;
 mod doctor;
 mod export;
 mod gateway;
@@ -202,6 +203,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Ipfs(Ipfs::Gc(arguments)) => ipfs::gc::run(&global.connect().await?, encoding, arguments).await,
         Command::Ipfs(Ipfs::Scrub(arguments)) => ipfs::scrub::run(&global.connect().await?, encoding, arguments).await,
         Command::Ipfs(Ipfs::Peering) => ipfs::peering::run(&global.connect().await?).await,
+        Command::Disks(command) => disks::run(&global, &global.connect().await?, command).await,
         Command::NewDisk(arguments) => new_disk::run(&global, &global.connect().await?, arguments).await,
         Command::Workers(arguments) => workers::run(&global.connect().await?, encoding, arguments).await,
         Command::Log(Log::Level(arguments)) => log::level(&global.connect().await?, encoding, arguments).await,

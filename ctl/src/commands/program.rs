@@ -19,6 +19,7 @@ use super::config::Config;
 use super::daemon::Daemon;
 use super::debug::Debug;
 use super::diff::Diff;
+use super::disks::DisksCommand;
 use super::export::Export;
 use super::get::Get;
 use super::health::HealthPage;
@@ -294,6 +295,9 @@ pub enum Command {
     /// A pause or a throttle applies to all peers, and ends when a peer restarts. The search index is shown and changed
     /// only on the contacted peer.
     Workers(Workers),
+    /// List the disks of the peers, and add or remove those of the peer on this machine
+    #[command(subcommand)]
+    Disks(DisksCommand),
     /// Say that a data folder or a backup target is empty because its disk is new.
     ///
     /// If such a place has been used and is now empty, Pinfold assumes that its disk is not mounted, and writes nothing

@@ -21,6 +21,7 @@ const ZONE: &str = "zone";
 const REPLICATION: &str = "replication";
 const FACTORS: [&str; 2] = ["cluster.replication_factor_min", "cluster.replication_factor_max"];
 pub const DATA_FOLDER: &str = "ipfs.embedded.folder";
+pub const DISKS: &str = "ipfs.embedded.disks";
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Config {

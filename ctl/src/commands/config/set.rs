@@ -5,12 +5,12 @@ use std::path::Path;
 
 use pinfold_common::Error;
 use pinfold_common::config::keys::{Key, Kind, environment_name};
-use pinfold_common::config::{self, FILE_NAME, File, Origin, Overrides, from_text};
+use pinfold_common::config::{self, File, Origin, Overrides, from_text};
 use pinfold_common::machine::owner::as_owner_of;
 use pinfold_common::model::zone;
 use serde_json::{Value, json};
 
-use super::{DATA_FOLDER, FACTORS, REPLICATION, ZONE, check, folder, key_named, load, warnings};
+use super::{DATA_FOLDER, DISKS, FACTORS, REPLICATION, ZONE, check, folder, key_named, load, warnings};
 use crate::cli::{Encoding, Global};
 use crate::client::{Failure, Outcome};
 use crate::local::Programs;
@@ -33,7 +33,7 @@ pub async fn run(global: &Global, words: Vec<String>) -> Outcome {
     let folder = folder(global)?;
     let input = pairs.iter().any(|[_, text]| text == "-").then(read_value).transpose().map_err(failed)?;
     // `load` explains a missing folder.
-    let _lock = folder.exists().then(|| lock(&folder)).transpose().map_err(failed)?;
+    let _lock = folder.exists().then(|| config::lock(&folder)).transpose().map_err(failed)?;
     let (mut file, _) = load(global).map_err(failed)?;
     let mut all = Overrides::new();
     for [name, text] in pairs {
@@ -51,7 +51,7 @@ pub async fn run(global: &Global, words: Vec<String>) -> Outcome {
     }
 
     let keys: Vec<&str> = all.iter().map(|(key, _)| *key).collect();
-    if keys.contains(&DATA_FOLDER) {
+    if keys.contains(&DATA_FOLDER) || keys.contains(&DISKS) {
         as_owner_of(&folder, || data_folder::prevent_founding(&file)).map_err(failed)?;
     }
     let needs_restart = keys.iter().any(|key| !config::is_reloaded(key));
@@ -81,17 +81,10 @@ pub async fn run(global: &Global, words: Vec<String>) -> Outcome {
     if keys.contains(&DATA_FOLDER) {
         output::note("This moves no content. Stop the peer, and move the old folder there before you start it.");
     }
-    Ok(())
-}
-
-/// Keeps another `ctl config set` from overwriting this change.
-fn lock(folder: &Path) -> Result<std::fs::File, Error> {
-    let lock = std::fs::File::open(folder).map_err(|error| Error::invalid(format!("{}: {error}", folder.display())))?;
-    match lock.try_lock() {
-        Err(std::fs::TryLockError::WouldBlock) => Err(Error::unavailable("another command is changing it; try again")),
-        // Some network file systems cannot lock a folder.
-        Ok(()) | Err(std::fs::TryLockError::Error(_)) => Ok(lock),
+    if keys.contains(&DISKS) {
+        output::note("This moves no content, and prepares no disk. `ctl disks add` and `ctl disks rm` do both.");
     }
+    Ok(())
 }
 
 /// The keys that get a new value.
@@ -138,14 +131,7 @@ fn parse(key: &Key, text: &str) -> Result<Value, Error> {
 
 /// Fails if a new value in service.json would have no effect, or would cut the peer off.
 fn check_changeable(file: &File, key: &str) -> Result<(), Error> {
-    if let Origin::Variable(variable) = file.origin(key)
-        && std::env::var_os(variable).is_some()
-    {
-        return Err(Error::invalid(format!("the variable {variable} overrides {FILE_NAME}; change or unset it")));
-    }
-    if key != "source" && !file.string("source")?.is_empty() {
-        return Err(Error::invalid("this peer reads its configuration from the URL in `source`; change it there"));
-    }
+    config::check_changeable(file, key)?;
     if key == "cluster.secret" && file.secret().is_ok() {
         return Err(Error::invalid(
             "the other peers would refuse this one; use `ctl secret rotate`, or `ctl rejoin` after a missed change",

@@ -15,7 +15,8 @@ pub struct HealthPage {
     /// Exit with 1 if something needs attention
     #[arg(long)]
     pub check: bool,
-    /// Say what would happen if these peers, machines or zones stopped now, and exit with 1 unless that is safe
+    /// Say what would happen if these peers, machines or zones stopped now, and exit with 1 unless that is safe. For one
+    /// disk, write PEER:FOLDER
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "check")]
     pub without: Vec<String>,
     /// If no subcommand is given, `ctl health` prints a summary.

@@ -7,10 +7,21 @@ use pinfold_proto::types::{Outage, SurvivalCall, SurvivalReply};
 
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::disks::loss;
 use crate::output;
 
 pub async fn run(client: &Client, encoding: Encoding, without: Vec<String>) -> Outcome {
-    let reply = client.cluster().survival(SurvivalCall { without }).await?.into_inner();
+    let asked = client.cluster().survival(SurvivalCall { without: without.clone() }).await;
+    // A zone may have any name, so it comes first.
+    if asked.is_err()
+        && let Some(disk) = without.iter().find_map(|name| loss::parse(name))
+    {
+        if without.len() > 1 {
+            return Err(Failure::local("reading --without", "a disk must be the only name"));
+        }
+        return loss::run(client, encoding, disk).await;
+    }
+    let reply = asked?.into_inner();
     match encoding {
         Encoding::Text => output::print(&reply.outages.iter().map(|outage| text(outage, &reply)).collect::<String>())?,
         Encoding::Json => output::print_json(&survival::to_json(&reply))?,

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Names and lists", &["name", "share", "mirror"]),
     ("Set-up", &["up", "init", "join", "rejoin", "daemon", "install", "config", "migrate"]),
     ("Peers and access", &["peers", "id", "version", "user", "token", "secret"]),
-    ("Space and copies", &["usage", "uploads", "rebalance", "repin", "approve", "ipfs", "workers"]),
+    ("Space and copies", &["usage", "disks", "uploads", "rebalance", "repin", "approve", "ipfs", "workers"]),
     ("Backups", &["backup", "state"]),
     ("Troubleshooting", &["doctor", "recover", "new-disk", "log", "debug"]),
     ("Shell", &["completions", "man-pages"]),
