@@ -119,9 +119,29 @@ impl LoopDisk {
         path
     }
 
+    /// Leaves an empty mount point, as if the disk were unplugged.
+    pub fn pull(&self) {
+        self.cut_power();
+        unmount(&self.folder);
+    }
+
+    /// Mounts the disk again after [`pull`](LoopDisk::pull).
+    pub fn plug(&self) {
+        assert_eq!(
+            std::fs::read_dir(&self.folder).expect("a mount point").count(),
+            0,
+            "the mount point has been filled"
+        );
+        self.mount_copy();
+    }
+
     /// Mounts the disk again after a simulated failure. No process may have open files on the disk.
     pub fn power_on(&self) {
         run(Command::new("umount").arg(&self.folder));
+        self.mount_copy();
+    }
+
+    fn mount_copy(&self) {
         // Continue with a copy of the image. If another test has run `ip netns exec` in the meantime, the failed file
         // system is still mounted in that process's namespace, and `mount` would reuse it.
         let copy = self.image.with_extension("copy");

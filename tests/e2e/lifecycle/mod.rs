@@ -6,6 +6,7 @@ mod founding;
 mod local_peer;
 mod replacing;
 mod returning;
+mod several_disks;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
