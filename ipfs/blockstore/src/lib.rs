@@ -9,6 +9,7 @@
 
 mod activity;
 mod cache;
+mod catalog;
 mod clock;
 mod database;
 pub mod disks;

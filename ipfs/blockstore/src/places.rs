@@ -7,8 +7,9 @@ use std::ops::Range;
 
 use sqlx::SqliteConnection;
 
+use crate::catalog::Packs;
 use crate::graph::{for_list, from_json, list, to_json};
-use crate::packs::{PAGE_BYTES, Packs, Place, page_down, page_up};
+use crate::packs::{PAGE_BYTES, Place, page_down, page_up};
 
 /// The numbers are stored, and the SQL statements contain them. There are two more: 0 for a pack that may have records
 /// beyond the offset `indexed`, and 2 for one that needs no compaction until something in it is erased.

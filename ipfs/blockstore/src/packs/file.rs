@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 use super::record::{Entry, Header, Kind, decode_table, header_bytes};
 use super::scan::{Pages, Scanned, scan};
-use super::{PAGE_BYTES, Packs, Place, page_down};
+use super::{PAGE_BYTES, page_down};
 use crate::files::is_unreadable;
 use crate::key::Key;
 
@@ -24,8 +24,8 @@ const SECTOR_BYTES: u64 = 512;
 #[derive(Debug)]
 pub struct Pack {
     pub id: u32,
-    pub(super) marker: u64,
-    pub(super) file: File,
+    pub(crate) marker: u64,
+    pub(crate) file: File,
 }
 
 impl Pack {
@@ -55,7 +55,7 @@ impl Pack {
     }
 
     /// Whether the record at `offset` has an intact header with this key, so that a rebuild would find it.
-    fn describes(&self, offset: u64, key: &Key) -> io::Result<bool> {
+    pub(crate) fn describes(&self, offset: u64, key: &Key) -> io::Result<bool> {
         let mut bytes = vec![0; header_bytes(key) as usize];
         self.file.read_exact_at(&mut bytes, offset)?;
         Ok(Header::decode(&bytes, self.marker, offset).is_some_and(|header| header.key == *key))
@@ -134,7 +134,7 @@ impl Pack {
     }
 
     /// Returns false if the file system has no holes.
-    pub(super) fn punch(&self, range: &Range<u64>, has_holes: &AtomicBool) -> io::Result<bool> {
+    pub(crate) fn punch(&self, range: &Range<u64>, has_holes: &AtomicBool) -> io::Result<bool> {
         if has_holes.load(Ordering::Relaxed) {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             match fallocate(&self.file, flags, range.start, range.end - range.start) {
@@ -176,40 +176,5 @@ impl Pages for Pack {
             Err(Errno::NXIO) => u64::MAX,
             Err(_) => offset,
         }
-    }
-}
-
-/// Reads blocks by their places. It keeps the last pack open, because the next block is usually in it.
-pub(crate) struct PackReader<'a> {
-    packs: &'a Packs,
-    last: Option<Pack>,
-}
-
-impl PackReader<'_> {
-    pub fn new(packs: &Packs) -> PackReader<'_> {
-        PackReader { packs, last: None }
-    }
-
-    /// Returns the data unchecked. `None` if the pack is gone, or ends before.
-    pub fn read(&mut self, place: Place, key: &Key, size: u64) -> io::Result<Option<Vec<u8>>> {
-        self.pack(place.pack)?.map_or(Ok(None), |pack| pack.read(place.offset, key, size))
-    }
-
-    /// See [`Pack::describes`].
-    pub fn describes(&mut self, place: Place, key: &Key) -> io::Result<bool> {
-        self.pack(place.pack)?.map_or(Ok(false), |pack| pack.describes(place.offset, key))
-    }
-
-    /// Whether the pack is long enough for this block.
-    pub fn has(&mut self, place: Place, key: &Key, size: u64) -> io::Result<bool> {
-        let end = (place.offset + header_bytes(key)).saturating_add(size);
-        self.pack(place.pack)?.map_or(Ok(false), |pack| Ok(pack.length()? >= end))
-    }
-
-    fn pack(&mut self, id: u32) -> io::Result<Option<&Pack>> {
-        if self.last.as_ref().is_none_or(|pack| pack.id != id) {
-            self.last = self.packs.for_reading(id)?;
-        }
-        Ok(self.last.as_ref())
     }
 }

@@ -3,7 +3,6 @@
 //! Only whole pages are written or erased, and never one that has a part of a record that must stay. All functions that
 //! touch a file do blocking I/O.
 
-mod catalog;
 mod file;
 pub mod record;
 pub mod scan;
@@ -14,9 +13,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-pub(crate) use self::catalog::Packs;
 pub use self::file::Pack;
-pub(crate) use self::file::PackReader;
 pub use self::writer::{CELL_BYTES, NewHold, NewRecord, OpenPack};
 use crate::files::present;
 
@@ -56,11 +53,11 @@ impl Place {
     }
 }
 
-fn name(id: u32, marker: u64) -> String {
+pub(crate) fn name(id: u32, marker: u64) -> String {
     format!("{id:08}-{marker:016x}.pack")
 }
 
-fn path(folder: &Path, id: u32, marker: u64) -> PathBuf {
+pub(crate) fn path(folder: &Path, id: u32, marker: u64) -> PathBuf {
     folder.join(PACKS).join(name(id, marker))
 }
 

@@ -57,7 +57,7 @@ pub struct OpenPack {
 }
 
 impl OpenPack {
-    pub(super) fn new(pack: Pack) -> OpenPack {
+    pub(crate) fn new(pack: Pack) -> OpenPack {
         OpenPack { pack, end: 0, length: 0, entries: Vec::new() }
     }
 

@@ -46,20 +46,18 @@ impl Store {
         for pack in self.shared.run("list packs", work).await? {
             outcome = outcome.and(self.compact(pack, run).await);
         }
+        for pack in self.shared.packs.detached() {
+            outcome = outcome.and(self.shared.run("forget a pack", self.shared.forget_pack(pack)).await);
+        }
         outcome
     }
 
     async fn compact(&self, pack: u32, run: &mut Run) -> Result<()> {
         let shared = &self.shared;
-        match shared.packs.disk(pack) {
-            Some(disk) if !disk.get(Status::takes_blocks) => return Ok(()),
-            Some(disk) => {
-                while self.is_sparse(pack, ALLOWED_WASTE_BYTES).await? {
-                    let Some(moved) = self.shorten(&disk, pack).await? else { break };
-                    run.step(moved).await;
-                }
-            }
-            None => shared.run("forget a pack", shared.forget_pack(pack)).await?,
+        let Some(disk) = shared.packs.disk(pack).filter(|disk| disk.get(Status::takes_blocks)) else { return Ok(()) };
+        while self.is_sparse(pack, ALLOWED_WASTE_BYTES).await? {
+            let Some(moved) = self.shorten(&disk, pack).await? else { break };
+            run.step(moved).await;
         }
         let update = sqlx::query("UPDATE packs SET state = 2 WHERE id = ? AND state = 1").bind(pack);
         self.shared.run("write the index", update.execute(&self.shared.database.writer)).await?;
@@ -174,7 +172,11 @@ impl Shared {
     pub(super) async fn forget_pack(&self, pack: u32) -> sqlx::Result<()> {
         let delete = "DELETE FROM packs WHERE id = ?1
             AND NOT EXISTS (SELECT 1 FROM records WHERE place BETWEEN ?1 << 32 AND (?1 << 32) + 0xffffffff)";
-        if sqlx::query(delete).bind(pack).execute(&self.database.writer).await?.rows_affected() > 0 {
+        let has_disk = || self.packs.disk(pack).is_some();
+        let had_disk = has_disk();
+        let is_deleted = sqlx::query(delete).bind(pack).execute(&self.database.writer).await?.rows_affected() > 0;
+        // If its disk has just returned, the pack is indexed anew.
+        if is_deleted && has_disk() == had_disk {
             self.packs.forget(pack);
         }
         Ok(())

@@ -8,13 +8,14 @@ use sqlx::SqliteConnection;
 
 use super::{Shared, Store};
 use crate::Result;
+use crate::catalog::PackReader;
 use crate::disks::trial::is_of_disk;
 use crate::disks::{DataDisk, Status};
 use crate::files::{BlockFiles, is_shortage};
 use crate::graph::{BlockRow, from_json};
 use crate::key::Key;
 use crate::lookup::{block_id, key_list};
-use crate::packs::{PackReader, Place};
+use crate::packs::Place;
 
 /// Where the data of a block is.
 #[derive(Clone, Debug)]

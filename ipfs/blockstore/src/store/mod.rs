@@ -61,12 +61,13 @@ pub use self::read::{Presence, Reader, Remainder};
 pub use self::scrub::{Lane, ScrubState, ScrubStep};
 pub use self::space::Usage;
 use crate::cache::Cache;
+use crate::catalog::Packs;
 use crate::database::{self, Database};
 use crate::files::{self, BLOCKS, INCOMING, has_entries, present};
 use crate::graph::{Totals, Writing};
 use crate::key::Key;
 use crate::lookup::Merging;
-use crate::packs::{PACKS, Packs};
+use crate::packs::PACKS;
 use crate::running_clock::RunningClock;
 use crate::{Result, StoreError};
 

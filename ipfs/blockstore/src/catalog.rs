@@ -12,9 +12,11 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use pinfold_base::files::sync_folder;
 
-use super::{OpenPack, PACKS, PAGE_BYTES, Pack, Place, name, path};
 use crate::disks::DataDisk;
 use crate::files::present;
+use crate::key::Key;
+use crate::packs::record::header_bytes;
+use crate::packs::{OpenPack, PACKS, PAGE_BYTES, Pack, Place, name, path};
 
 /// No I/O happens under its lock.
 #[derive(Debug, Default)]
@@ -81,6 +83,11 @@ impl Packs {
     /// `None` if the pack is unknown, or its disk has been removed.
     pub fn disk(&self, id: u32) -> Option<Arc<DataDisk>> {
         self.0.lock().packs.get(&id)?.disk.clone()
+    }
+
+    /// The packs whose disks have been removed.
+    pub fn detached(&self) -> Vec<u32> {
+        self.0.lock().packs.iter().filter(|(_, entry)| entry.disk.is_none()).map(|(id, _)| *id).collect()
     }
 
     /// The disk that should have one of these files.
@@ -225,5 +232,40 @@ impl Packs {
 
     pub fn forget(&self, id: u32) {
         self.0.lock().packs.remove(&id);
+    }
+}
+
+/// Reads blocks by their places. It keeps the last pack open, because the next block is usually in it.
+pub struct PackReader<'a> {
+    packs: &'a Packs,
+    last: Option<Pack>,
+}
+
+impl PackReader<'_> {
+    pub fn new(packs: &Packs) -> PackReader<'_> {
+        PackReader { packs, last: None }
+    }
+
+    /// Returns the data unchecked. `None` if the pack is gone, or ends before.
+    pub fn read(&mut self, place: Place, key: &Key, size: u64) -> io::Result<Option<Vec<u8>>> {
+        self.pack(place.pack)?.map_or(Ok(None), |pack| pack.read(place.offset, key, size))
+    }
+
+    /// See [`Pack::describes`].
+    pub fn describes(&mut self, place: Place, key: &Key) -> io::Result<bool> {
+        self.pack(place.pack)?.map_or(Ok(false), |pack| pack.describes(place.offset, key))
+    }
+
+    /// Whether the pack is long enough for this block.
+    pub fn has(&mut self, place: Place, key: &Key, size: u64) -> io::Result<bool> {
+        let end = (place.offset + header_bytes(key)).saturating_add(size);
+        self.pack(place.pack)?.map_or(Ok(false), |pack| Ok(pack.length()? >= end))
+    }
+
+    fn pack(&mut self, id: u32) -> io::Result<Option<&Pack>> {
+        if self.last.as_ref().is_none_or(|pack| pack.id != id) {
+            self.last = self.packs.for_reading(id)?;
+        }
+        Ok(self.last.as_ref())
     }
 }
