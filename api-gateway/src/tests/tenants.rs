@@ -57,7 +57,7 @@ const GRPC: Table = Table {
         Pins/Status, Pins/StatusAll, Pins/Search, Pins/Named, Pins/Watch, Pins/Wait, Pins/Recover, Pins/RecoverAll,
         Pins/Verify",
     closed: "Cluster/Id, Cluster/Peers, Cluster/Members, Cluster/Digest, Cluster/MetricNames, Cluster/Metrics,
-        Cluster/Health, Cluster/Alerts, Cluster/TestWebhook,
+        Cluster/Health, Cluster/Alerts, Cluster/TestWebhook, Cluster/Disks, Cluster/DiskLoss,
         Cluster/Summary, Cluster/Survival, Cluster/Diagnose, Cluster/Graph, Cluster/Workers,
         Content/FindProviders, Pins/Held, Repin/Status, Repin/Unsatisfied, State/ListBackups, State/Export",
 };

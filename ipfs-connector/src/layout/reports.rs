@@ -78,13 +78,14 @@ impl Gauges {
         for folder in &self.0 {
             let there = reports.iter().filter(|report| report.folder.as_os_str() == folder.as_str());
             let report = there.min_by_key(|report| report.failure.is_some()).unwrap_or(&removed);
-            let set = |name: &'static str, value: f64| metrics::gauge!(name, "folder" => folder.clone()).set(value);
-            set("pinfold_disk_failed", f64::from(u8::from(report.failure.is_some())));
-            set("pinfold_disk_size_bytes", report.space.map_or(0, |space| space.size_bytes) as f64);
-            set("pinfold_disk_free_bytes", report.space.map_or(0, |space| space.free_bytes) as f64);
-            set("pinfold_disk_used_bytes", report.used_bytes as f64);
-            set("pinfold_disk_errors", report.errors as f64);
-            set("pinfold_disk_scrubbed_timestamp_seconds", report.scrubbed_at as f64);
+            let (size_bytes, free_bytes) = report.space.map_or((0, 0), |space| (space.size_bytes, space.free_bytes));
+            metrics::gauge!("pinfold_disk_failed", "folder" => folder.clone()).set(u8::from(report.failure.is_some()));
+            metrics::gauge!("pinfold_disk_size_bytes", "folder" => folder.clone()).set(size_bytes as f64);
+            metrics::gauge!("pinfold_disk_free_bytes", "folder" => folder.clone()).set(free_bytes as f64);
+            metrics::gauge!("pinfold_disk_used_bytes", "folder" => folder.clone()).set(report.used_bytes as f64);
+            metrics::gauge!("pinfold_disk_errors", "folder" => folder.clone()).set(report.errors as f64);
+            metrics::gauge!("pinfold_disk_scrubbed_timestamp_seconds", "folder" => folder.clone())
+                .set(report.scrubbed_at as f64);
         }
     }
 }

@@ -44,7 +44,7 @@ async fn the_workers_of_all_peers_are_listed_paused_and_throttled() {
     assert!(cluster.ctl_prints(1, &["workers", "--local"]).await.contains("paused"));
 
     for (arguments, message) in [
-        (&["workers", "pause", "heeling"][..], "choose one of backups, collection, compaction, healing"),
+        (&["workers", "pause", "heeling"][..], "choose one of backups, collection, compaction, evacuation, healing"),
         (&["workers", "throttle", "backups", "50"], "pause it instead"),
         (&["workers", "pause", "healing", "--for", "169h"], "at most 168h"),
     ] {

@@ -22,14 +22,15 @@ pub fn findings(name: &str, node: &NodeSettingsReply) -> Vec<Finding> {
 
 fn failure(name: &str, disk: &DataDisk) -> Option<Finding> {
     let DataDisk { folder, cause, .. } = disk;
-    let (kind, what) = match disk.state() {
+    let what = match disk.state() {
         State::Unknown | State::Working => return None,
-        State::ReadOnly => ("failed-disk", format!("takes no writes: {cause}")),
-        State::Failed => ("failed-disk", format!("has failed: {cause}")),
-        State::Hanging => ("failed-disk", "hangs".to_owned()),
-        State::Absent => ("absent-disk", "is absent".to_owned()),
-        State::Foreign => ("absent-disk", format!("cannot be used: {cause}")),
+        State::ReadOnly => format!("takes no writes: {cause}"),
+        State::Failed => format!("has failed: {cause}"),
+        State::Hanging => "hangs".to_owned(),
+        State::Absent => "is absent".to_owned(),
+        State::Foreign => format!("cannot be used: {cause}"),
     };
+    let what = format!("On {name}, the disk with {folder} {what}.");
     let effect = match disk.state() {
         _ if disk.used_bytes == 0 => "It needs nothing from this one.".to_owned(),
         State::ReadOnly if disk.obstacle.is_empty() => "It copies the blocks of this one to them.".to_owned(),
@@ -41,20 +42,22 @@ fn failure(name: &str, disk: &DataDisk) -> Option<Finding> {
             "It fetches the blocks of this one from other peers. Pins that do not fit move to other peers.".to_owned()
         }
     };
+    let why = format!("The peer goes on with its other disks. {effect}");
+
     let (replace, remove) = (new_disk_command(folder), format!("ctl disks rm {}", shell_word(folder)));
-    let action = if kind == "absent-disk" {
-        format!(
+    let finding = if matches!(disk.state(), State::Absent | State::Foreign) {
+        let action = format!(
             "Mount the right disk; the peer then uses it by itself. For a new disk, run `{replace}` on {name}. To do without it, run `{remove}` there."
-        )
+        );
+        Finding::new(Severity::Failure, "absent-disk", what, why, action)
     } else {
-        format!(
+        let action = format!(
             "Look for the cause with `dmesg` on {name}. The peer uses the disk again when it works. If it is broken, run \
              `{remove}` there, which says when it can be pulled, and add a new one with `ctl disks add`."
-        )
+        );
+        Finding::new(Severity::Failure, "failed-disk", what, why, action)
     };
-    let why = format!("The peer goes on with its other disks. {effect}");
-    let what = format!("On {name}, the disk with {folder} {what}.");
-    Some(Finding::new(Severity::Failure, kind, what, why, action).with_command("ctl disks ls"))
+    Some(finding.with_command("ctl disks ls"))
 }
 
 fn stuck_removal(name: &str, disk: &DataDisk) -> Option<Finding> {
