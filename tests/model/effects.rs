@@ -90,6 +90,9 @@ impl Model {
             Operation::AddPartly { .. }
             | Operation::PinMissing { .. }
             | Operation::DeployStale { .. }
+            | Operation::AddDisk
+            | Operation::ReplaceDisk { .. }
+            | Operation::PullDisk { .. }
             | Operation::Kill
             | Operation::Rebuild => {}
         }

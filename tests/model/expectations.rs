@@ -125,6 +125,7 @@ impl Model {
             Operation::TakeAway => only_if(self.setup.peers == 3),
             Operation::AwaitCleanup => only_if(!self.failed.is_empty()),
             Operation::Collect | Operation::Kill | Operation::Rebuild => Success,
+            Operation::AddDisk | Operation::ReplaceDisk { .. } | Operation::PullDisk { .. } => Success,
         })
     }
 

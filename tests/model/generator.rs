@@ -19,7 +19,7 @@ const UNIT_BYTES: u64 = LEAF_BYTES as u64 + 1000;
 type Kind = fn(&mut Dice) -> Operation;
 
 /// Each kind of operation with its usual weight.
-const KINDS: [(u32, Kind); 27] = [
+const KINDS: [(u32, Kind); 30] = [
     (8, Dice::add),
     (14, Dice::store),
     (3, |dice| Operation::AddByLink {
@@ -61,6 +61,9 @@ const KINDS: [(u32, Kind); 27] = [
     (1, |_| Operation::Kill),
     (2, |_| Operation::Rebuild),
     (2, |_| Operation::TakeAway),
+    (2, |_| Operation::AddDisk),
+    (2, |dice| Operation::ReplaceDisk { is_killed: dice.chance(0.5) }),
+    (1, |dice| Operation::PullDisk { is_killed: dice.chance(0.8) }),
 ];
 
 pub fn history(seed: u64) -> History {
@@ -118,7 +121,13 @@ impl Dice {
         let state = |model: &Model| format!("{:?}", Model { fetching: None, ..model.clone() });
         let tests_a_failure = matches!(
             step.operation,
-            Operation::Kill | Operation::Rebuild | Operation::DeployStale { .. } | Operation::PinMissing { .. }
+            Operation::Kill
+                | Operation::Rebuild
+                | Operation::AddDisk
+                | Operation::ReplaceDisk { .. }
+                | Operation::PullDisk { .. }
+                | Operation::DeployStale { .. }
+                | Operation::PinMissing { .. }
         );
         let is_dull = state(&next) == state(&self.model) && !tests_a_failure;
         if (is_dull || ends_absence) && !self.chance(0.04) {

@@ -168,6 +168,16 @@ pub enum Operation {
     Kill,
     /// Kills a peer, and lets it rebuild its block index.
     Rebuild,
+    /// Adds a disk to a peer.
+    AddDisk,
+    /// The same, but the oldest disk then gives its blocks to the others, and is wiped. The peer may be killed meanwhile.
+    ReplaceDisk {
+        is_killed: bool,
+    },
+    /// The newest disk of a peer is absent until the peer has noticed that. The peer may start without it.
+    PullDisk {
+        is_killed: bool,
+    },
     /// Kills one of three peers. It returns before the next operation that needs all peers.
     TakeAway,
     /// Waits until the blocks of failed uploads must be gone.

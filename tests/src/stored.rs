@@ -11,6 +11,8 @@ use ipfs_blockstore::packs::{self, Place};
 
 use crate::content;
 
+/// A further disk in the folder of a peer, which the functions of this module look at too.
+pub const SECOND_DISK: &str = "second-disk";
 /// Size of a piece.
 const PIECE_BYTES: usize = 66_000;
 /// Options of an upload that make each piece a raw block.
@@ -136,7 +138,7 @@ fn large_blocks(folder: &Path) -> Vec<Location> {
     let paths = ["ipfs/blocks", "kubo/blocks"].into_iter().flat_map(|blocks| files_below(&folder.join(blocks)));
     let of_file = |path: PathBuf| Some(Location { size: path.metadata().ok()?.len(), path, offset: None });
     let mut blocks: Vec<Location> = paths.filter_map(of_file).collect();
-    blocks.extend(blocks_in_packs(&folder.join("ipfs")));
+    blocks.extend(["ipfs", SECOND_DISK].iter().flat_map(|disk| blocks_in_packs(&folder.join(disk))));
     blocks.retain(|block| block.size > MAX_SMALL_BYTES as u64);
     blocks
 }

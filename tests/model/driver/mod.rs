@@ -1,5 +1,7 @@
 //! Runs operations on a cluster of real processes, through the public APIs and `ctl`.
 
+mod disks;
+
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -38,6 +40,8 @@ pub struct Driver {
     pinset_backup: String,
     /// The ID of the peer that is down, or nothing. Pins prefer this peer, so that they stay unfinished.
     away: String,
+    /// The folders of the disks of each peer, the oldest first.
+    disks: Vec<Vec<PathBuf>>,
 }
 
 pub struct Ports {
@@ -74,6 +78,7 @@ impl Driver {
         let cluster = TestCluster::start_programs(setup.peers as u16, ipfs, settings, programs).await;
         let folder = tempfile::tempdir().expect("a temporary folder");
         let mut driver = Driver {
+            disks: (0..setup.peers).map(|peer| vec![cluster.peer(peer).folder.join("ipfs")]).collect(),
             cluster,
             setup,
             ctl,
@@ -178,6 +183,9 @@ impl Driver {
             Operation::RestoreContent => self.admin(peer, "backup restore --force ./backups").await,
             Operation::BackUpPinset => self.back_up_pinset().await,
             Operation::RestorePinset => self.restore_pinset().await,
+            Operation::AddDisk => self.add_disk(peer).await,
+            Operation::ReplaceDisk { is_killed } => self.replace_disk(peer, is_killed).await,
+            Operation::PullDisk { is_killed } => self.pull_disk(peer, is_killed).await,
             Operation::Kill | Operation::Rebuild | Operation::TakeAway => {
                 self.fail(peer, operation).await;
                 Ok(())
