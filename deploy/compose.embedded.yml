@@ -17,7 +17,7 @@ services:
       PINFOLD_INVITATION: ${INVITATION:-}
       # Only for the first start of a new cluster: two copies of each pin
       PINFOLD_NEW_CLUSTER: --replication 2
-      # Only for the first start: further options of `ctl init`, such as --zone and --capacity
+      # Only for the first start: further options of `ctl init`, such as --zone, --data and --capacity
       PINFOLD_NEW_PEER: --ipfs embedded ${OPTIONS:-}
       # Existing peers depend on this variable: their service.json may name Kubo.
       CLUSTER_IPFS_BACKEND: embedded
@@ -37,7 +37,10 @@ services:
       # Only this machine reaches the published port of the API, so it needs neither credentials nor TLS.
       CLUSTER_RESTAPI_HTTPLISTENMULTIADDRESS: /ip4/0.0.0.0/tcp/9094
       CLUSTER_API_ALLOWINSECURELISTEN: "true"
-    volumes: ["peer:/data"]
+    volumes:
+      - peer:/data
+      # For data disks, which are mounted below this folder. With rslave, the peer sees them come and go.
+      #- /srv/pinfold:/srv/pinfold:rslave
     ports: ["4001:4001", "127.0.0.1:8080:8080", "127.0.0.1:9094:9094", "9096:9096", "9098:9098", "9099:9099"]
     healthcheck:
       test: ["CMD", "ctl", "--timeout", "4", "health", "ready"]

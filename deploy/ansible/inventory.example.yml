@@ -4,9 +4,11 @@ pinfold:
     # Other IPFS nodes connect to TCP port 4001.
     peer0:
       ansible_host: 10.0.0.1
-      # A host with a zone, a data disk and the daily backup of the content:
-      #pinfold_new_peer: --ipfs embedded --zone room-a --data /srv/pinfold/data/ipfs --capacity 2TB
-      #pinfold_folders: [/srv/pinfold/data/ipfs, /srv/pinfold/backup/cluster]
+      # A host with a zone, two data disks, an SSD for their index, and the daily backup of the content:
+      #pinfold_new_peer: --ipfs embedded --zone room-a
+      #pinfold_disks: [/srv/pinfold/a/ipfs, /srv/pinfold/b/ipfs]
+      #pinfold_index: /srv/pinfold/ssd/index
+      #pinfold_folders: [/srv/pinfold/backup/cluster]
       #pinfold_host_environment:
       #  CLUSTER_BACKUP_TARGET: /srv/pinfold/backup/cluster
       #  CLUSTER_BACKUP_TARGETKEEPWEEKLY: 4

@@ -5,4 +5,7 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
 resources: [../kubernetes]
-components: [../kubernetes/embedded]
+components:
+  - ../kubernetes/embedded
+  # Several volumes for the content of each peer: see docs/guides/containers.md.
+  #- ../kubernetes/disks

@@ -21,6 +21,8 @@ tests:
       - {series: 'pinfold_ipfs_up{peer="a"}', values: "1x1500"}
       - {series: 'pinfold_gateway_findings{peer="a", kind="voters", severity="advice"}', values: "1x1500"}
       - {series: 'pinfold_connector_disk_full{peer="a"}', values: "0x1500"}
+      - {series: 'pinfold_disk_failed{peer="a", folder="/a"}', values: "0x1500"}
+      - {series: 'pinfold_disk_errors{peer="a", folder="/a"}', values: "4x1500"}
       - {series: 'pinfold_monitor_allocations_too_few_total{peer="a"}', values: "7x1500"}
       - {series: 'cluster_pins_pin_error{peer="a"}', values: "0x1500"}
       - {series: 'pinfold_last_backup_timestamp_seconds{peer="a"}', values: "0x1500"}
@@ -194,3 +196,38 @@ tests:
           - {labels: '{alertname="PinfoldContentBackupFails"}', value: 1}
           - {labels: '{alertname="PinfoldIpfsDown"}', value: 1}
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 25m, exp_samples: [{labels: "{}", value: 0}]}
+
+  - name: a failed disk of several is named until it works again, but a disk that is mounted late is not
+    interval: 1m
+    input_series:
+      - {series: 'pinfold_disk_failed{peer="a", folder="/dead"}', values: "1x20 0x20"}
+      - {series: 'pinfold_disk_failed{peer="a", folder="/late"}', values: "1x2 0x38"}
+    alert_rule_test:
+      - {alertname: PinfoldDiskFailed, eval_time: 2m, exp_alerts: []}
+      - alertname: PinfoldDiskFailed
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, peer: a, folder: /dead}
+            exp_annotations:
+              summary: "The disk /dead of a has failed or is absent"
+              description: >-
+                The peer goes on with its other disks. `ctl disks ls` shows the cause. Mount, replace or remove the disk.
+      - {alertname: PinfoldDiskFailed, eval_time: 25m, exp_alerts: []}
+
+  - name: errors that keep growing raise an alert, unless the disk has failed or has been replaced
+    interval: 1m
+    input_series:
+      - {series: 'pinfold_disk_errors{peer="a", folder="/worn"}', values: "0x90 1x120 2x120 7x200"}
+      - {series: 'pinfold_disk_errors{peer="a", folder="/once"}', values: "0x90 50x440"}
+      - {series: 'pinfold_disk_errors{peer="a", folder="/restarted"}', values: "5x60 stale _x70 5x60 stale _x70 5x270"}
+      - {series: 'pinfold_disk_errors{peer="a", folder="/replaced"}', values: "0x90 1x120 2x120 3x60 0x140"}
+      - {series: 'pinfold_disk_errors{peer="a", folder="/dead"}', values: "0+1x530"}
+      - {series: 'pinfold_disk_failed{peer="a", folder="/dead"}', values: "1x530"}
+    alert_rule_test:
+      - alertname: PinfoldDiskErrors
+        eval_time: 8h
+        exp_alerts:
+          - exp_labels: {severity: warning, peer: a, folder: /worn}
+            exp_annotations:
+              summary: "The disk /worn of a keeps having errors, 7 so far"
+              description: "Check the disk with `dmesg`. To replace it, run `ctl disks add` for a new disk, and then `ctl disks rm`."

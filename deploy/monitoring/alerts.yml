@@ -48,7 +48,29 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.peer }} keeps damaging blocks"
-          description: "Check the disk. To replace it, move its content away with `ctl peers drain`."
+          description: >-
+            Check the disk. To replace it, move its content away with `ctl peers drain`, or with `ctl disks rm` if the
+            peer has several disks.
+
+      # Only for one of several disks. Without its only disk, or that of its index, a peer raises PinfoldIpfsDown.
+      - alert: PinfoldDiskFailed
+        expr: pinfold_disk_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk {{ $labels.folder }} of {{ $labels.peer }} has failed or is absent"
+          description: "The peer goes on with its other disks. `ctl disks ls` shows the cause. Mount, replace or remove the disk."
+
+      - alert: PinfoldDiskErrors
+        # The errors grew in at least three different hours of the last week. A replaced or removed disk has 0 errors.
+        expr: |
+          pinfold_disk_errors > 0
+            and count_over_time((pinfold_disk_errors > pinfold_disk_errors offset 1h)[7d:1h]) >= 3
+            unless pinfold_disk_failed == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk {{ $labels.folder }} of {{ $labels.peer }} keeps having errors, {{ $value }} so far"
+          description: "Check the disk with `dmesg`. To replace it, run `ctl disks add` for a new disk, and then `ctl disks rm`."
 
       - alert: PinfoldScrubBehind
         expr: pinfold_scrub_delay_seconds > 5 * 24 * 3600
@@ -124,7 +146,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.peer }} has no space for new pins"
-          description: "Free space, or add a peer. The peer keeps the pins that it has."
+          description: "Free space, or add a disk or a peer. The peer keeps the pins that it has."
 
       - alert: PinfoldOpenFiles
         expr: process_open_fds{job="pinfold"} / process_max_fds{job="pinfold"} > 0.8

@@ -31,8 +31,14 @@ play() {
 change_a_setting() { echo "      CHANGE_$1: a" >> "$work/inventory.yml"; }
 main_process() { on "$1" systemctl show -P MainPID pinfold; }
 
+mount_disk() { on "$1" mount --mkdir -t tmpfs -o mode=755 tmpfs "/srv/pinfold/$2"; }
+has_disk() { on "$1" ctl disks ls --local | grep -E "/srv/pinfold/$2" > /dev/null; }
+
 say "a new cluster"
+for disk in a b ssd; do mount_disk first "$disk"; done
+sed -i -E 's/#(pinfold_(disks|index):)/\1/' "$work/inventory.yml"
 play -vvv
+for disk in 'a/ipfs +working' 'b/ipfs +working' 'ssd/index +index'; do has_disk first "$disk"; done
 if grep -q "$secret" "$work/play" || on first journalctl | grep "$secret"; then fail "the secret is shown"; fi
 on first journalctl -u pinfold | grep 'consensus-svc *10.0.0.1:9096' > /dev/null
 eventually on first ctl health --check
@@ -55,10 +61,15 @@ play
 [ "$(main_process first)" != "$before" ]
 [ "$(grep -c '"msg": "All content would stay readable, and changes would go on' "$work/play")" = 3 ]
 
-say "a cluster that is fully stopped"
+say "a cluster that is fully stopped, with a new disk and an unmounted one on the first host"
 for name in "${machines[@]}"; do on "$name" systemctl stop pinfold; done
 change_a_setting 2
+mount_disk first c
+on first umount /srv/pinfold/b
+sed -i 's|/srv/pinfold/b/ipfs|&, /srv/pinfold/c/ipfs|' "$work/inventory.yml"
 play
+has_disk first 'c/ipfs +working'
+[ -z "$(on first ls -A /srv/pinfold/b)" ]
 for name in "${machines[@]}"; do on "$name" systemctl is-active --quiet pinfold; done
 [ "$(on third ctl cat "$cid")" = kept ]
 say "ok"

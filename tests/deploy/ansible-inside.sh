@@ -38,10 +38,19 @@ grep 'changed=0' /tmp/play
 play | grep 'failed=0'
 grep 'changed=0' /tmp/play
 
+# A newly listed disk is refused until it is mounted. The disk that the peer already has need not be mounted.
+mkdir /srv/pinfold/b
+echo '    pinfold_disks: [/srv/pinfold/data/ipfs, /srv/pinfold/b/ipfs]' >> /tmp/inventory.yml
+if play; then exit 1; fi
+grep '/srv/pinfold/b is not a mountpoint' /tmp/play
+[ -z "$(ls -A /srv/pinfold/b)" ]
+mount -t tmpfs -o mode=755 tmpfs /srv/pinfold/b
+
 # A new setting restarts the peer. Options for new peers do not change it.
 sed -i 's/--ipfs embedded/--ipfs kubo/' /tmp/inventory.yml
 sed -i 's/CLUSTER_PEERNAME: peer0/CLUSTER_PEERNAME: renamed/' /tmp/inventory.yml
 play
-grep 'changed=2' /tmp/play
+grep 'changed=4' /tmp/play
+/usr/local/bin/ctl disks ls | grep -E '/srv/pinfold/b/ipfs +working'
 /usr/local/bin/ctl id | grep renamed
 /usr/local/bin/ctl --config /var/lib/pinfold config show | grep '^ipfs.backend = "embedded"'

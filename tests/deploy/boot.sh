@@ -111,4 +111,6 @@ mkdir "$root/old"
 cd "$root"
 pivot_root . old
 umount --lazy /old
+# As on a real machine, services see later mounts. Systemd leaves this out in a container.
+mount --make-rshared /
 exec env -i container=test PATH="$PATH" /lib/systemd/systemd --unit=test.target --log-target=console

@@ -1,12 +1,13 @@
 # shellcheck shell=bash
 # Causes the events of docs/guides/failures.md in the cluster of three-machines.sh, and runs their commands as printed.
 # After each one, all content must be readable, and the cluster well. `make chaos` goes through all of them.
+# PINFOLD_EVENTS selects events by name. The first must be system_disk, and some need the events before them.
 runbook=docs/guides/failures.md
 : "${work:?comes from machines.sh}" "${machines:?comes from machines.sh}"
 
-# Runs the blocks under the heading $1. $2 is the answer to every question.
+# Runs the blocks between the heading $1 and the next heading. $2 is the answer to every question.
 follow() {
-  awk -v heading="## $1" '/^## / { is_wanted = $0 == heading } is_wanted' "$runbook" > "$work/section"
+  awk -v heading="$1" '/^##+ / { is_wanted = substr($0, length($1) + 2) == heading } is_wanted' "$runbook" > "$work/section"
   read_blocks "$work/section" "${2:-y}"
   [ -n "$(ls "$work/blocks")" ] || fail "the runbook has no commands under \"$1\""
   run_blocks
@@ -187,8 +188,64 @@ files_of_root() {
   follow "Files belong to root"
 }
 
+mount_new_disk() { on third mount --mkdir -t tmpfs -o mode=755 tmpfs "/srv/pinfold/$1"; }
+has_disk() { on third ctl disks ls --local | grep -E "/srv/pinfold/$1/ipfs +$2"; }
+sees_disk() { eventually has_disk "$@" || { on third ctl disks ls || true; fail "the disk $1 is not $2"; }; }
+
+# Adds a pin with $1 copies, one of them on the third machine. Small blocks would be stored in the index.
+add_to_third() {
+  head -c 600000 /dev/urandom | on third ctl add -Q --wait --replication "$1" --allocations third - > /dev/null
+  content=$(checksums first)
+}
+
 second_disk() {
+  mount_new_disk disk2
   follow "A machine gets a second disk"
+  sees_disk disk2 working
+  add_to_third 1
+  [ -n "$(on third find /srv/pinfold/disk2/ipfs/packs -type f)" ] || fail "the new disk gets no content"
+}
+
+# The index is lost with the system disk, and the second disk has the only copy of a pin.
+system_disk_of_several() {
+  reinstall_third
+  on third sed -i 's|--data /srv/pinfold/data/ipfs|& --data /srv/pinfold/disk2/ipfs|' /etc/default/pinfold
+  on third chown -R root: /srv/pinfold/data/ipfs /srv/pinfold/disk2/ipfs
+  sees first "third does not respond" ctl health
+  follow "A machine is lost"
+  sees_disk data working
+  sees_disk disk2 working
+}
+
+# The first disk dies, and a new one takes its place.
+one_of_several_disks() {
+  on third ctl pin ls | cut -d ' ' -f 1 | on third xargs -n 1 ctl pin add --wait --replication 2 > /dev/null
+  on third mv /srv/pinfold/data /srv/pinfold/dead
+  on third mkdir /srv/pinfold/data
+  sees first /srv/pinfold/data/ipfs ctl health
+  add_to_third 1
+  [ -z "$(on third ls -A /srv/pinfold/data)" ] || fail "the peer writes to an empty mount point"
+  on third rm -r /srv/pinfold/dead
+  mount_new_disk data
+  follow "Replace a disk"
+  sees_disk data working
+}
+
+# A working disk with the only copy of a pin is removed, and then a dead disk.
+removed_disk() {
+  follow "Remove one of several disks"
+  on third umount /srv/pinfold/disk2
+  check_cluster
+  mount_new_disk disk2
+  follow "A machine gets a second disk"
+  add_to_third 2
+  on third umount --lazy /srv/pinfold/disk2
+  sees_disk disk2 absent
+  follow "Remove one of several disks"
+}
+
+second_peer() {
+  follow "Run a second peer"
   on first ctl --enc json health | jq -e '[.survival.peers[] | .voter] | sort == [false, true, true, true]' > /dev/null
 }
 
@@ -196,8 +253,9 @@ go_through_events() {
   local event events=(system_disk)
   if [ "${PINFOLD_CHAOS:-}" = all ]; then
     events+=(data_disk snapshot clone months_away majority address_lapses one_address all_addresses closed_port_and_nat
-      full_disk password files_of_root second_disk)
+      full_disk password files_of_root second_disk system_disk_of_several one_of_several_disks removed_disk second_peer)
   fi
+  if [ -n "${PINFOLD_EVENTS:-}" ]; then read -ra events <<< "$PINFOLD_EVENTS"; fi
   for event in "${events[@]}"; do
     say "event: $event"
     "$event"

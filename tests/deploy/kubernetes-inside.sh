@@ -9,7 +9,7 @@ trap 'tail -n 40 /pods/*/log' ERR
 ip link add pods type bridge
 ip address add 10.77.0.1/24 dev pods
 ip link set pods up
-mkdir /blocks /data /first-peer
+mkdir -p /blocks /data /disks/{a,b} /first-peer
 jq -r 'select(.kind == "Secret") | .data["identity.json"] // empty | gsub("\n"; "") | @base64d' /manifests.json \
   > /identity.json
 
@@ -26,6 +26,14 @@ variables() {
     | "\(.key)=\(.value | gsub("\\$\\(CLUSTER_PEERNAME\\)"; $pod))"' /manifests.json
 }
 
+# Prints the commands that mount the claimed volumes of a container.
+mounts() {
+  jq -r --arg pod "$1" --arg container "$2" '
+    select(.kind == "StatefulSet").spec | [.volumeClaimTemplates[].metadata.name] as $claims
+    | .template.spec | (.initContainers + .containers)[] | select(.name == $container)
+    | .volumeMounts[] | select(.name | IN($claims[])) | "mount --bind /pods/\($pod)/\(.name) \(.mountPath)"' /manifests.json
+}
+
 # Runs a command in a container: in_container POD CONTAINER COMMAND …
 in_container() {
   local pod=$1 container=$2 text
@@ -33,9 +41,7 @@ in_container() {
   text=$(variables "$pod" "$container")
   readarray -t environment <<< "$text"
   # shellcheck disable=SC2016
-  ip netns exec "$pod" unshare --mount sh -c '
-      mount --bind "/pods/$0/data" /data
-      mount --bind "/pods/$0/ipfs" /blocks
+  ip netns exec "$pod" unshare --mount sh -c "$(mounts "$pod" "$container")"'
       mount --bind /identity.json /first-peer/identity.json
       exec setpriv --reuid 1000 --regid 1000 --clear-groups "$@"' \
     "$pod" env -i PATH="$PATH" HOME=/tmp IPFS_CLUSTER_PATH=/data CLUSTER_IPFS_ROUTERS= CLUSTER_EMBEDDED_BOOTSTRAP= \
@@ -55,8 +61,8 @@ eval "probe=($(command_of pinfold .readinessProbe.exec.command))"
 create_pod() {
   local number=$1 pod=pinfold-$1 address=10.77.0.1$1
   echo "$address $pod.pinfold-peers" >> /etc/hosts
-  mkdir -p "/pods/$pod"/{data,ipfs}
-  chown 1000:1000 "/pods/$pod"/{data,ipfs}
+  mkdir -p "/pods/$pod"/{data,ipfs,disk-a,disk-b}
+  chown 1000:1000 "/pods/$pod"/*
   ip netns add "$pod"
   ip link add "pod$number" type veth peer name eth0 netns "$pod"
   ip link set "pod$number" master pods up
@@ -115,10 +121,23 @@ eventually is_ready 0
 has_peers 3
 in_container pinfold-0 pinfold ctl pin ls | grep "$cid"
 
+# With the component `disks`, an existing peer can move its content to the new volumes.
+cp "$2" /manifests.json
+has_disk() { in_container "pinfold-$1" pinfold ctl disks ls --local | grep -E "$2"; }
+cid=$(echo moved | in_container pinfold-1 pinfold ctl add -Q --wait --replication 1 --allocations pinfold-1 -)
+stop_pod 1
+start_pod 1
+eventually is_ready 1
+for disk in a b; do in_container pinfold-1 pinfold ctl disks add /disks/$disk/embedded; done
+in_container pinfold-1 pinfold ctl disks rm /blocks/embedded
+for disk in '/disks/a/embedded +working' '/disks/b/embedded +working' '/blocks/embedded +index'; do has_disk 1 "$disk"; done
+[ "$(curl -fsS "http://10.77.0.11:8080/ipfs/$cid")" = moved ]
+
 # With more replicas, new peers join. The last peer must be removed before the number of replicas is reduced again.
 create_pod 3
 start_pod 3
 eventually is_ready 3
 has_peers 4
+for disk in '/disks/a/embedded +working' '/disks/b/embedded +working' '/blocks/embedded +index'; do has_disk 3 "$disk"; done
 in_container pinfold-0 pinfold ctl peers rm "$(id_of 3)"
 has_peers 3

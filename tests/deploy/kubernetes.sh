@@ -19,11 +19,14 @@ kubectl kustomize "$work" | diff - "$work/embedded.yaml" || fail "the component 
 if grep -q ipfs/kubo "$work/embedded.yaml"; then fail "the pods with embedded nodes run Kubo"; fi
 grep -q "image: pinfold:$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)$" "$work/embedded.yaml" \
   || fail "newTag in kustomization.yaml is not the version of this release"
+sed -i 's/#- /- /' "$copy/kubernetes-embedded/kustomization.yaml"
+kubectl kustomize "$copy/kubernetes-embedded" > "$work/disks.yaml"
 # Converts the manifests to JSON.
 kubectl annotate --local -f "$work/embedded.yaml" checked=yes -o json > "$work/manifests.json"
+kubectl annotate --local -f "$work/disks.yaml" checked=yes -o json > "$work/disks.json"
 
 if command -v kubernetes-validate >/dev/null; then
-  kubernetes-validate --strict --quiet "$work"/{manifests,embedded}.yaml || fail "the manifests do not match the schema"
+  kubernetes-validate --strict --quiet "$work"/{manifests,embedded,disks}.yaml || fail "the manifests do not match the schema"
 else
   note "kubernetes-validate"
 fi
@@ -49,5 +52,5 @@ else
 fi
 
 say "running the pods"
-on_new_machine kubernetes-inside.sh "$work/manifests.json"
+on_new_machine kubernetes-inside.sh "$work/manifests.json" "$work/disks.json"
 say "ok"

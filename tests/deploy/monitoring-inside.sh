@@ -42,3 +42,10 @@ eventually ctl workers start content-backups
 eventually has_result 'pinfold_consensus_content_backup_failures == 1'
 ctl new-disk /tmp/disk/ipfs
 eventually has_result 'pinfold_ipfs_up == 1'
+
+# The metrics name the folder of a disk that fails, while the node goes on with the other disk.
+ctl disks add /tmp/second-disk
+mv /tmp/second-disk /tmp/pulled
+eventually has_result 'pinfold_disk_failed{folder="/tmp/second-disk"} == 1 and pinfold_disk_errors'
+eventually has_result 'pinfold_ipfs_up == 1'
+has_result 'pinfold_disk_free_bytes{folder="/tmp/disk/ipfs"} / (pinfold_disk_size_bytes > 0)'

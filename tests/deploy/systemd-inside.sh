@@ -9,6 +9,18 @@ systemd-sysusers
 # A single peer cannot keep two copies.
 echo PINFOLD_NEW_CLUSTER= >> /etc/default/pinfold
 
+# Each disk is a file system in memory, which keeps its files while it is not mounted below /srv/pinfold.
+for disk in a b c d; do
+  mkdir -p /disks/$disk /srv/pinfold/$disk
+  mount -t tmpfs -o mode=755 tmpfs /disks/$disk
+done
+plug() { mount --bind "/disks/$1" "/srv/pinfold/$1"; }
+has_state() { ctl disks ls | grep -E "/srv/pinfold/$1/ipfs +$2"; }
+plug a
+plug b
+install -d -o pinfold -g pinfold -m 700 /srv/pinfold/{a,b}/ipfs
+echo 'PINFOLD_NEW_PEER="--ipfs embedded --data /srv/pinfold/a/ipfs --data /srv/pinfold/b/ipfs"' >> /etc/default/pinfold
+
 # Systemd reports the start only when the peer is ready.
 systemctl enable --now pinfold
 ctl health ready
@@ -32,6 +44,12 @@ systemctl reload pinfold
 eventually in_journal consensus-svc warning 'take effect after a restart: cluster.peername$'
 [ "$(pgrep -u pinfold)" = "$before" ]
 
+# The running peer sees disks come and go, and may record a new disk in service.json.
+plug c
+ctl disks add /srv/pinfold/c/ipfs
+grep /srv/pinfold/c/ipfs /var/lib/pinfold/service.json
+umount --lazy /srv/pinfold/c
+
 # A frozen service is restarted, and no other one.
 consensus=$(pgrep -u pinfold -x consensus-svc)
 kill -STOP "$consensus"
@@ -39,12 +57,24 @@ eventually in_journal ctl warning 'consensus-svc: is frozen'
 eventually ctl health ready
 [ "$(pgrep -u pinfold -x ipfs-connector)" = "$connector" ]
 [ "$(systemctl show -P OOMPolicy pinfold)" = continue ]
+eventually has_state c absent
 
-# The units of the individual services replace the unit of the whole peer. They use the same data.
+# The units of the individual services replace the unit of the whole peer. They use the same data, and start although
+# a disk fails to mount.
+echo 'none /srv/pinfold/c no-such-type nofail' > /etc/fstab
+systemctl daemon-reload
+if systemctl start srv-pinfold-c.mount; then exit 1; fi
 systemctl start pinfold.target
 [ "$(systemctl is-active pinfold)" = inactive ]
 ctl health ready
 ctl status "$cid" | grep ': PINNED'
+has_state c absent
+[ -z "$(ls -A /srv/pinfold/c)" ]
+plug c
+plug d
+ctl disks add /srv/pinfold/d/ipfs
+grep /srv/pinfold/d/ipfs /var/lib/pinfold/service.json
+for disk in a b c d; do eventually has_state $disk working; done
 
 # If a service fails, only this service is restarted.
 gateway=$(systemctl show -P MainPID pinfold-gateway)

@@ -13,7 +13,14 @@ pinfold_environment: {}
 # Further settings of one host, such as CLUSTER_BACKUP_TARGET. They take precedence over pinfold_environment.
 pinfold_host_environment: {}
 
-# Folders in /srv/pinfold that the role creates for the peer, such as those of --data and of CLUSTER_BACKUP_TARGET
+# One folder for each data disk of an embedded node, directly below its mount point, such as /srv/pinfold/a/ipfs.
+# An existing peer gets the folders that it lacks.
+pinfold_disks: []
+
+# Folder for the index of a new peer, also directly below a mount point. It changes no existing peer.
+pinfold_index: ""
+
+# Further folders in /srv/pinfold that the role creates for the peer, such as that of CLUSTER_BACKUP_TARGET
 pinfold_folders: []
 
 # The peer through which new peers join: a host of the inventory

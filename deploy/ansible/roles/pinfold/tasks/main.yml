@@ -31,6 +31,10 @@
     group: pinfold
     mode: "0700"
 
+- name: Prepare the disks
+  ansible.builtin.import_tasks: disks.yml
+  when: pinfold_disks | length > 0 or pinfold_index | length > 0
+
 - name: Create the folders for content and backups
   ansible.builtin.file:
     path: "{{ item }}"
@@ -47,6 +51,8 @@
       runuser -u pinfold -- sh -c 'read -r CLUSTER_SECRET && export CLUSTER_SECRET && exec "$@"' sh
       /usr/local/bin/ctl --config /var/lib/pinfold init --if-missing
       {{ '' if pinfold_address is match('(|localhost|127[.].*|::1)$') else pinfold_announce }} {{ pinfold_new_peer }}
+      {% for disk in pinfold_disks %} --data {{ disk | quote }}{% endfor %}
+      {{ '--index ' ~ pinfold_index | quote if pinfold_index else '' }}
     stdin: "{{ pinfold_secret }}"
     creates: /var/lib/pinfold/service.json
   vars:
@@ -114,3 +120,19 @@
 
 - name: Start or restart the peer
   ansible.builtin.import_tasks: start.yml
+
+# Only a ready peer takes a disk, and all peers are ready only after the last host.
+- name: Add the new disks to the existing peers
+  ansible.builtin.shell: >-
+    mountpoint {{ item.1 | dirname | quote }} && /usr/local/bin/ctl --config /var/lib/pinfold disks add {{ item.1 | quote }}
+  delegate_to: "{{ item.0.key }}"
+  loop: "{{ pinfold_additions | from_yaml | default({}, true) | dict2items | subelements('value') }}"
+  loop_control:
+    label: "{{ item.1 }}"
+  vars:
+    pinfold_additions: |
+      {% for host in ansible_play_hosts_all if not hostvars[host].pinfold_is_new | default(true) | bool %}
+      {{ host | to_json }}: {{ hostvars[host].pinfold_new_disks | to_json }}
+      {% endfor %}
+  when: inventory_hostname == ansible_play_hosts_all | last
+  changed_when: true
