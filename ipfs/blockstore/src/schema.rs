@@ -105,6 +105,7 @@ macro_rules! packs_tables {
 CREATE TABLE disks (
   id INTEGER PRIMARY KEY,
   slot TEXT NOT NULL,
+  mount_point TEXT NOT NULL,
   leaving INTEGER NOT NULL,
   has_files INTEGER NOT NULL,
   has_orphans INTEGER NOT NULL,

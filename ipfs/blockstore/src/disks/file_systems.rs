@@ -1,14 +1,22 @@
-//! Tells which folders share their free space.
+//! Tells where a folder is mounted, and which folders share their free space.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Equal for folders on the same file system. Does blocking I/O.
 pub fn name_of(folder: &Path) -> String {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let pool = folder.canonicalize().ok().and_then(|real| pool_of(&mounts, &real));
     pool.unwrap_or_else(|| folder.metadata().map_or(0, |found| found.dev()).to_string())
+}
+
+/// The top folder of the file system in which a folder is, or would be created. Does blocking I/O.
+pub fn mount_point_of(folder: &Path) -> PathBuf {
+    let real = folder.ancestors().find_map(|folder| folder.canonicalize().ok()).unwrap_or_default();
+    let device_of = |folder: &Path| folder.metadata().map(|found| found.dev()).ok();
+    let device = device_of(&real);
+    real.ancestors().take_while(|folder| device_of(folder) == device).last().unwrap_or(&real).to_owned()
 }
 
 /// The subvolumes of Btrfs and the datasets of ZFS have device numbers of their own, but take space from one pool.

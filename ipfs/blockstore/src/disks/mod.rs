@@ -77,6 +77,8 @@ pub enum Leaving {
 pub(crate) struct Saved {
     /// The configured folder in which it was last seen, or is expected.
     pub slot: PathBuf,
+    /// That of the file system on which this folder has been.
+    pub mount_point: PathBuf,
     pub leaving: Leaving,
     /// Whether it has the files of formats 1 to 3.
     pub has_files: bool,
@@ -111,6 +113,8 @@ pub(crate) struct Status {
     pub outages: u64,
     /// The last outage for which the index has marked all of them.
     pub marked_outage: u64,
+    /// The number of losses of blocks at which it was last searched for their old records.
+    pub searched_at_losses: Option<u64>,
     /// Whether it is leaving, and has nothing more to give.
     pub is_emptied: bool,
     /// Why its blocks do not move.

@@ -15,7 +15,7 @@ use super::arrivals::Origin;
 use super::{PinRow, Shared, Store, homes};
 use crate::database::{set, setting};
 use crate::disks::Status;
-use crate::files::{BlockFiles, MAX_SMALL_BYTES};
+use crate::files::{BlockFiles, Found, MAX_SMALL_BYTES};
 use crate::graph::{Damage, Node, RESCUED_AT, for_list, list};
 use crate::key::Key;
 use crate::lookup::{block_id, key_list};
@@ -174,6 +174,8 @@ impl Store {
         };
         let places = self.shared.run("look up files", work).await?;
         let is_small = |size: &Option<u64>| size.is_some_and(|size| size <= MAX_SMALL_BYTES as u64);
+        let in_packs = unknown.iter().zip(&places).filter(|(_, place)| place.is_some());
+        let in_packs: Vec<Key> = in_packs.map(|((key, _), _)| key.clone()).collect();
         let leaving = unknown.iter().zip(places).filter(|((_, size), place)| place.is_some() || is_small(size));
         let leaving: Vec<Cid> = leaving.filter_map(|((key, _), _)| key.to_cid()).collect();
         // Blocks are read where the index has them, so a large one among these is intact in its pack.
@@ -184,6 +186,10 @@ impl Store {
             self.enqueue_from(intact, Origin::Adopted(released_at)).await?.on_disk().await?;
         }
 
+        for key in in_packs.into_iter().filter(|key| !moved.contains(key)) {
+            self.repair_from_file(key).await?;
+        }
+
         // A damaged file is recorded like a large one. The damage is found when a pin needs the block.
         let staying: Vec<Key> = unknown.into_iter().map(|(key, _)| key).filter(|key| !moved.contains(key)).collect();
         let work = async {
@@ -192,6 +198,17 @@ impl Store {
         };
         self.shared.run("adopt files", work).await?;
         Ok(count)
+    }
+
+    /// The file may be the last copy of a block that cannot be read in its pack.
+    async fn repair_from_file(&self, key: Key) -> Result<()> {
+        let Some(cid) = key.to_cid() else { return Ok(()) };
+        let reading = self.shared.on_files(move |files| Found::of(&cid, files.read(&key), None).map(Some));
+        if let Some(Found::Intact(block)) = self.shared.run("read a block", reading).await? {
+            self.confirm(vec![block]).await?.on_disk().await?;
+            self.shared.end_wait();
+        }
+        Ok(())
     }
 
     /// Returns those of the keys that the index does not know as large files, with the sizes of their files.

@@ -1,6 +1,7 @@
 //! Erases the records that no block names any more. The records that share pages with them move first, so no page with
 //! a needed record is ever written, and no byte of a removed block stays.
 
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +11,7 @@ use super::moving::{MOVED_RECORDS, Moving};
 use super::{Shared, Store, homes, to_the_end};
 use crate::database::contradiction;
 use crate::disks::{DataDisk, Status};
+use crate::packs::record::Entry;
 use crate::packs::{CELL_BYTES, PAGE_BYTES, Place};
 use crate::places::{self, Record};
 use crate::{Result, StoreError, reserve};
@@ -95,7 +97,14 @@ impl Store {
         has_freed: &mut bool,
     ) -> Result<Erased> {
         let shared = &self.shared;
-        let (ranges, neighbours) = shared.run("look up a pack", widen(shared, pack, ranges)).await?;
+        let work = async {
+            if self.has_damage() {
+                let (pages, _) = widen(shared, pack, ranges.clone()).await?;
+                shared.take_spares(disk, pack, &entries_in(shared, disk, pack, &pages).await?).await?;
+            }
+            widen(shared, pack, ranges).await
+        };
+        let (ranges, neighbours) = shared.run("look up a pack", work).await?;
         let mut erased = Erased::default();
         let mut moving = Ok(());
         let mut left = neighbours.as_slice();
@@ -200,6 +209,23 @@ async fn check_unnamed(
     pack: u32,
     ranges: &[Range<u64>],
 ) -> sqlx::Result<()> {
+    for entries in entries_in(shared, disk, pack, ranges).await?.chunks(MOVED_RECORDS) {
+        let mut connection = shared.database.writer.acquire().await?;
+        let named = homes::places_of(&mut connection, entries.iter().map(|entry| &entry.header.key)).await?;
+        if entries.iter().zip(named).any(|(entry, place)| place == Some(Place { pack, offset: entry.offset })) {
+            return Err(contradiction("a needed record counts as removed"));
+        }
+    }
+    Ok(())
+}
+
+/// Reads from the pack which records have bytes in the ranges.
+async fn entries_in(
+    shared: &Arc<Shared>,
+    disk: &Arc<DataDisk>,
+    pack: u32,
+    ranges: &[Range<u64>],
+) -> io::Result<Vec<Entry>> {
     let (owner, ranges) = (shared.clone(), ranges.to_vec());
     let scanning = disk.run(move |_| {
         let Some(file) = owner.packs.for_reading(pack)? else { return Ok(Vec::new()) };
@@ -211,12 +237,5 @@ async fn check_unnamed(
         }
         Ok(entries)
     });
-    for entries in scanning.await?.chunks(MOVED_RECORDS) {
-        let mut connection = shared.database.writer.acquire().await?;
-        let named = homes::places_of(&mut connection, entries.iter().map(|entry| &entry.header.key)).await?;
-        if entries.iter().zip(named).any(|(entry, place)| place == Some(Place { pack, offset: entry.offset })) {
-            return Err(contradiction("a needed record counts as removed"));
-        }
-    }
-    Ok(())
+    scanning.await
 }

@@ -49,7 +49,9 @@ impl Store {
     pub(super) async fn index_packs(&self, mut run: Option<&mut Run>) -> Result<()> {
         let _turn = self.shared.indexing.lock().await;
         let mut outcome = Ok(());
-        for (pack, indexed) in self.shared.run("list packs", self.unclosed_packs()).await? {
+        let packs = self.shared.run("list packs", self.unclosed_packs()).await?;
+        let has_unknown = packs.values().any(Option::is_none);
+        for (pack, indexed) in packs {
             let indexed = self.index_pack(pack, indexed.map_or(Part::All, Part::Tail), run.as_deref_mut()).await;
             // One bad disk must not hold up the others.
             if self.is_plain() || matches!(indexed, Err(StoreError::Closed(_))) {
@@ -57,6 +59,9 @@ impl Store {
             } else {
                 outcome = outcome.and(indexed);
             }
+        }
+        if has_unknown && !self.is_rebuilding() {
+            self.shared.end_wait();
         }
         outcome?;
         self.shared.has_unindexed_packs.store(false, Ordering::Relaxed);

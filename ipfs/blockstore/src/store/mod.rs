@@ -29,6 +29,7 @@ mod rebuild;
 mod replay;
 mod scrub;
 mod space;
+mod spares;
 #[cfg(test)]
 mod tests;
 

@@ -67,6 +67,7 @@ async fn an_absent_disk_is_waited_for_even_across_a_restart_and_counts_again_whe
     assert!(cluster.run_ctl(0, &["health", "--without", "peer0"]).await.1.contains(&cid), "the copy does not count");
     upload_onto(&cluster, &[1], &other.folder, 20).await;
     assert!(ctl(&cluster.peer(1).folder, &["disks", "add", absent.mount_point()]).await.1.contains("new-disk"));
+    assert!(ctl(&cluster.peer(1).folder, &["new-disk", absent.mount_point()]).await.1.contains("is not mounted"));
 
     absent.device.plug();
 
@@ -97,6 +98,26 @@ async fn the_only_copy_on_a_read_only_disk_is_saved_and_a_hanging_disk_holds_up_
     ctl_prints(peer, &["disks", "rm", first.mount_point()]).await;
     first.device.pull();
     assert_eq!(cat(&cluster, 0, &only).await, Some(stored::file(&[piece])));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_only_disk_serves_its_blocks_again_when_their_new_disk_dies() {
+    if !are_met(&LOOP) {
+        return;
+    }
+    let (cluster, first, second) = with_two_disks(2, "1h").await;
+    let (only, piece) = upload_onto(&cluster, &[1], &first.folder, 10).await;
+    first.device.make_read_only();
+    eventually("the copy on the other disk", || async {
+        let disks = listed(&cluster.peer(1).folder).await;
+        disks["disks"].as_array().unwrap().iter().any(|disk| disk["state"] == "read-only" && disk["used_bytes"] == 0)
+    })
+    .await;
+
+    second.device.cut_power();
+
+    until_state(&cluster.peer(1).folder, &second.folder, "failed").await;
+    eventually("the old copy", || async { cat(&cluster, 0, &only).await == Some(stored::file(&[piece])) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

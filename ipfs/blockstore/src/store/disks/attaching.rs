@@ -50,11 +50,15 @@ impl Shared {
             }
             // Disks that swap their folders are looked for where the other one has been.
             let folder = before.saved.slot.clone();
-            other.change(|status| status.saved.slot.clone_from(&folder));
+            other.change(|status| {
+                status.saved.slot.clone_from(&folder);
+                status.saved.mount_point.clone_from(&before.saved.mount_point);
+            });
             self.set_failure(other, Some(Failure { folder, fault: Fault::Vanished, cause: String::new() })).await;
         }
         disk.change(|status| {
             status.saved.slot = slot.to_owned();
+            status.saved.mount_point.clone_from(&sighting.mount_point);
             status.space = sighting.space;
         });
         if !is_same_mount || (!before.is_writable() && sighting.refusal.is_none()) {
@@ -205,6 +209,7 @@ impl Shared {
         disk.change(|status| {
             status.failure = failure;
             status.is_stranded = false;
+            status.searched_at_losses = None;
             status.is_emptied = false;
             status.saved.has_orphans |= status.saved.has_files && !status.is_writable();
             if status.is_readable() {

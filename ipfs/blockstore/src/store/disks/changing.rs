@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::watching::Watcher;
-use crate::disks::{DataDisk, Leaving, Status, trial};
+use crate::disks::{DataDisk, Leaving, Status, file_systems, trial};
 use crate::files::{BLOCKS, INCOMING, has_entries, present};
 use crate::packs::PACKS;
 use crate::store::Store;
@@ -56,7 +56,14 @@ impl Store {
             .map(|disk| (disk.id, disk.folder()))
             .collect();
         let (path, index) = (folder.to_owned(), self.shared.options.folder.clone());
-        let labelling = spawn_blocking(move || label(&path, &index, &working, is_foreign));
+        let earlier = disks.in_slot(folder).pop().map(|disk| disk.get(|status| status.saved.mount_point.clone()));
+        let labelling = spawn_blocking(move || match earlier.filter(|earlier| is_unmounted(earlier, &path)) {
+            Some(earlier) => Ok(Some(format!(
+                "{} is not mounted; mount the new disk there, or go on without one with `ctl disks rm`",
+                earlier.display()
+            ))),
+            None => label(&path, &index, &working, is_foreign),
+        });
         let why = match timeout(FOLDER_DEADLINE, labelling).await {
             Ok(Ok(Ok(None))) => return Ok(()),
             Ok(Ok(Ok(Some(why)))) => why,
@@ -224,6 +231,11 @@ fn label(
     }
     create_private_folder(folder)?;
     Label::blank().write(folder).map(|()| None)
+}
+
+/// Whether a folder has been on a file system at this mount point, and is now on the one around it.
+fn is_unmounted(mount_point: &Path, folder: &Path) -> bool {
+    mount_point.parent().is_some_and(|parent| parent.starts_with(file_systems::mount_point_of(folder)))
 }
 
 /// Whether a running peer uses the folder.

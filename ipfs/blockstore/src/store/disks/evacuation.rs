@@ -85,6 +85,9 @@ impl Store {
         })
         .await?;
         self.index_packs(Some(run)).await?;
+        if !status.is_writable() {
+            self.search_spares(disk, run).await?;
+        }
 
         let mut target = Target::default();
         let mut staying = self.move_packs(disk, &mut target, run).await?;

@@ -258,7 +258,7 @@ impl Shared {
     }
 
     /// Wakes the work that has waited for a disk.
-    pub(super) fn end_wait(&self) {
+    pub(in crate::store) fn end_wait(&self) {
         self.found_damage.notify_one();
         self.disks.events.send_modify(|events| events.returns += 1);
     }

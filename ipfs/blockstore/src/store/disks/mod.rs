@@ -123,13 +123,14 @@ impl Disks {
 impl Shared {
     /// Reads which disks and packs the index knows.
     async fn load_disks(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
-        type Columns = (i64, String, u8, bool, bool, i64, u64);
+        type Columns = (i64, String, String, u8, bool, bool, i64, u64);
         self.disks.owner.lock().store = setting(connection, STORE_ID).await?;
         let rows: Vec<Columns> = sqlx::query_as("SELECT * FROM disks").fetch_all(&mut *connection).await?;
-        for (id, slot, leaving, has_files, has_orphans, refill_at, errors) in rows {
+        for (id, slot, mount_point, leaving, has_files, has_orphans, refill_at, errors) in rows {
             let leaving = [Leaving::WhenMoved, Leaving::InAnyCase].into_iter().find(|known| *known as u8 == leaving);
             let leaving = leaving.unwrap_or_default();
-            let saved = Saved { slot: slot.into(), leaving, has_files, has_orphans, refill_at, errors };
+            let (slot, mount_point) = (slot.into(), mount_point.into());
+            let saved = Saved { slot, mount_point, leaving, has_files, has_orphans, refill_at, errors };
             self.disks.insert(&DataDisk::new(id, saved));
         }
 
@@ -149,10 +150,11 @@ impl Shared {
         if self.options.is_read_only || self.disks.by_id(disk.id).is_none() {
             return Ok(());
         }
-        let Saved { slot, leaving, has_files, has_orphans, refill_at, errors } = disk.status().saved;
-        let save = "INSERT OR REPLACE INTO disks SELECT ?, ?, ?, ?, ?, ?, ? EXCEPT SELECT * FROM disks;
+        let Saved { slot, mount_point, leaving, has_files, has_orphans, refill_at, errors } = disk.status().saved;
+        let save = "INSERT OR REPLACE INTO disks SELECT ?, ?, ?, ?, ?, ?, ?, ? EXCEPT SELECT * FROM disks;
             INSERT OR REPLACE INTO meta SELECT ?, ? EXCEPT SELECT * FROM meta WHERE key = 'store_id'";
-        let query = sqlx::query(save).bind(disk.id).bind(slot.to_string_lossy().into_owned()).bind(leaving as u8);
+        let query = sqlx::query(save).bind(disk.id).bind(slot.to_string_lossy().into_owned());
+        let query = query.bind(mount_point.to_string_lossy().into_owned()).bind(leaving as u8);
         let query = query.bind(has_files).bind(has_orphans).bind(refill_at).bind(errors.cast_signed());
         let store = self.disks.owner.lock().store;
         query.bind(STORE_ID).bind(store).execute(&mut *connection).await?;

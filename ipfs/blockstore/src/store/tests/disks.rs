@@ -183,6 +183,60 @@ async fn a_purge_reaches_an_absent_disk_when_it_is_back() {
 }
 
 #[tokio::test]
+async fn replaced_blocks_are_not_erased_from_a_returned_disk_if_their_new_disk_is_lost() {
+    let machine = Machine::new(2);
+    let store = machine.open().await;
+    let [moved, _] = one_on_each(&machine, &store).await;
+    machine.pull(0);
+    notice(&store).await;
+    fetch(&store, &moved).await;
+    machine.pull(1);
+    notice(&store).await;
+
+    machine.plug(0);
+    notice(&store).await;
+    tidy(&store).await;
+
+    assert_eq!(count_intact(&store, &moved).await, moved.len());
+    assert!(!broken(&store).await.contains(moved[0].cid()));
+}
+
+#[tokio::test]
+async fn an_old_file_is_used_again_if_the_new_copy_of_its_block_is_damaged() {
+    let folder = tempfile::tempdir().unwrap();
+    let (store, blocks) = (open(&folder).await, dag(1));
+    fetch(&store, &blocks).await;
+    let path = files(&store).path(&Key::of(blocks[1].cid()));
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(&path, blocks[1].data()).unwrap();
+    damage(&store, &blocks[1], false).await;
+
+    store.adopt_files(&mut Worker::in_steps("scrub", "block").begin().await).await.unwrap();
+
+    assert_eq!(count_intact(&store, &blocks).await, blocks.len());
+}
+
+#[tokio::test]
+async fn pins_are_tried_again_when_a_disk_returns_that_a_rebuild_has_missed() {
+    let machine = Machine::new(2);
+    let store = machine.open().await;
+    let [missed, _] = one_on_each(&machine, &store).await;
+    store.close().await;
+    fs::remove_dir_all(machine.root.path().join("index")).unwrap();
+    machine.pull(0);
+    let store = machine.open().await;
+    adopt(&store).await;
+    machine.plug(0);
+    notice(&store).await;
+    let before = store.disk_events().borrow().returns;
+
+    tidy(&store).await;
+
+    assert_eq!(count_intact(&store, &missed).await, missed.len());
+    assert!(store.disk_events().borrow().returns > before);
+}
+
+#[tokio::test]
 async fn disks_may_swap_their_folders_while_the_store_runs_or_not() {
     let machine = Machine::new(2);
     let mut store = machine.open().await;
