@@ -30,6 +30,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 const BACKOFF_RESET: Duration = Duration::from_secs(60);
 /// Time between SIGTERM and SIGKILL when a process is stopped.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
+/// Maximum time to wait after SIGKILL. A process does not end while one of its threads waits for a disk.
+const KILL_DEADLINE: Duration = Duration::from_secs(10);
 
 /// How to start a process.
 #[derive(Clone, Debug)]
@@ -333,16 +335,14 @@ impl Supervisor {
                     return exit_reason(status);
                 }
                 () = shutdown.triggered() => {
-                    let _ = child.start_kill();
-                    let _ = child.wait().await;
+                    self.kill(&mut child).await;
                     self.state.send_replace(State::Stopped);
                     return ExitReason::ShutDown;
                 }
                 request = self.requests.recv() => match request {
                     Some(Request::Start) => {}
                     Some(Request::Kill) => {
-                        let _ = child.start_kill();
-                        let _ = child.wait().await;
+                        self.kill(&mut child).await;
                         self.state.send_replace(State::Stopped);
                         return ExitReason::Stopped;
                     }
@@ -408,14 +408,19 @@ impl Supervisor {
             let _ = kill_process(pid, Signal::TERM);
         }
         let status = match tokio::time::timeout(deadline, child.wait()).await {
-            Ok(status) => status,
+            Ok(status) => status.ok(),
             Err(_) => {
                 self.report(&format!("did not stop within {deadline:?}; killing it"));
-                let _ = child.start_kill();
-                child.wait().await
+                self.kill(child).await
             }
         };
-        self.exit_code.send_replace(status.ok().and_then(|status| status.code()));
+        self.exit_code.send_replace(status.and_then(|status| status.code()));
+    }
+
+    async fn kill(&self, child: &mut Child) -> Option<ExitStatus> {
+        let _ = child.start_kill();
+        let ended = tokio::time::timeout(KILL_DEADLINE, child.wait()).await;
+        ended.inspect_err(|_| self.report("hangs in a disk, and ends when that answers")).ok()?.ok()
     }
 
     fn report(&self, message: &str) {
