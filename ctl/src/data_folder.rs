@@ -1,6 +1,7 @@
 //! Checks a folder that is to hold the content of an embedded node. The node makes its folder private, and takes all
 //! files in it for its own.
 
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Component, Path, PathBuf};
 
 use pinfold_common::config::File;
@@ -8,6 +9,7 @@ use pinfold_common::disk_label::{self, Label, MAX_DISKS, SUBFOLDER};
 use pinfold_common::files::create_private_folder;
 use pinfold_common::program::used_disk::{self, has_store};
 use pinfold_common::{Error, Result};
+use rustix::process::{getegid, geteuid};
 
 use crate::output;
 
@@ -77,8 +79,20 @@ pub fn check_disks<'a>(disks: &'a [PathBuf], index: Option<&PathBuf>) -> Result<
 /// Marks the new ones of these folders as disks. The peer writes to no folder without a label.
 pub fn label_new(disks: &[PathBuf]) -> Result<()> {
     for disk in disks.iter().filter(|disk| !has_store(disk)) {
-        let labelled = create_private_folder(disk).and_then(|()| Label::blank().write(disk));
-        labelled.map_err(|error| Error::invalid(format!("{}: {error}", disk.display())))?;
+        create(disk)?;
+        Label::blank().write(disk).map_err(|error| Error::invalid(format!("{}: {error}", disk.display())))?;
+    }
+    Ok(())
+}
+
+/// Creates a folder that the user of the peer could not create, or takes over an empty one of root. This needs root,
+/// who acts as that user.
+pub fn create(folder: &Path) -> Result<()> {
+    if !folder.exists() {
+        create_private_folder(folder).map_err(|error| Error::invalid(format!("{}: {error}", folder.display())))?;
+    } else if folder.metadata().is_ok_and(|found| found.uid() == 0) && !has_store(folder) {
+        // Without root, this fails, and the folder may be writable anyway.
+        let _ = chown(folder, Some(geteuid().as_raw()), Some(getegid().as_raw()));
     }
     Ok(())
 }

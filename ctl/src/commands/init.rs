@@ -258,6 +258,12 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
     let disks =
         keys.iter().find(|(key, _)| *key == DISKS).and_then(|(_, disks)| serde_json::from_value(disks.clone()).ok());
     let disks: Vec<PathBuf> = disks.unwrap_or_default();
+    let index = keys.iter().find(|(key, _)| *key == DATA_FOLDER).and_then(|(_, index)| index.as_str());
+    index
+        .filter(|index| Path::new(index).is_absolute())
+        .map(Path::new)
+        .map_or(Ok(()), data_folder::create)
+        .map_err(failed)?;
     data_folder::label_new(&Vec::from_iter(disks.iter().map(|disk| folder.join(disk)))).map_err(failed)?;
     write_new(folder, keys).map_err(failed)?;
     output::note(format_args!("configuration written to {}.", folder.join(FILE_NAME).display()));
