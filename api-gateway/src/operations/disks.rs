@@ -13,6 +13,7 @@ use pinfold_proto::Permission;
 use pinfold_proto::api::{DiskLossReply, DiskLossRequest, PeerDisks};
 use pinfold_proto::connector::{ListDisksCall, ListDisksReply, NeedingDiskCall};
 use pinfold_proto::consensus::OnlyOnCall;
+use pinfold_proto::types::data_disk::State;
 use pinfold_proto::types::disk_change::Change;
 use pinfold_proto::types::{DataDisk, DiskChange, DiskChangeReply};
 use tokio::time::Instant;
@@ -72,28 +73,29 @@ impl Operations {
             }
         };
         let listed = self.list_disks(peer).await?;
-        self.loss_of(peer, disks::find(&listed.disks, &request.disk)?).await
+        self.loss_of(peer, &listed.disks, disks::find(&listed.disks, &request.disk)?).await
     }
 
-    async fn loss_of(&self, peer: &PeerInfo, disk: &DataDisk) -> Result<DiskLossReply> {
+    async fn loss_of(&self, peer: &PeerInfo, all: &[DataDisk], disk: &DataDisk) -> Result<DiskLossReply> {
         let mut loss =
             DiskLossReply { peername: peer.name.clone(), disk: Some(disk.clone()), ..DiskLossReply::default() };
-        if disk.id.is_empty() {
-            let is_empty = disk.state() != pinfold_proto::types::data_disk::State::Unknown && !disks::is_readable(disk);
-            let unknown =
-                || Error::unavailable(format!("the peer cannot tell what is on {}: {}", disk.folder, disk.cause));
-            return if is_empty && disk.cause.is_empty() { Ok(loss) } else { Err(unknown()) };
+        if disk.id.is_empty() && (disk.state() == State::Unknown || disk.folder.is_empty()) {
+            return Err(Error::unavailable(format!("the peer cannot tell what is on {}: {}", disk.folder, disk.cause)));
         }
+        let ids: Vec<String> =
+            disks::siblings(all, disk).into_iter().chain([disk]).map(|disk| disk.id.clone()).collect();
         let deadline = Instant::now() + LOSS_TIME;
         let mut after = Vec::new();
         loop {
             let mut protection = self.cluster.protection();
             let asking = protection.only_on(OnlyOnCall { peer_id: peer.peer_id.to_bytes(), after });
             let only = call("list the only copies of the peer", STEP_DEADLINE, asking).await?;
+            // Any incomplete pin may need a disk that the index has not seen, unless it has never been complete.
+            let unconfirmed = if disk.id.is_empty() { Vec::new() } else { only.unconfirmed_cids };
             let mut requests = Vec::new();
-            for (cids, are_direct) in [(only.cids, false), (only.unconfirmed_cids, false), (only.direct_cids, true)] {
+            for (cids, are_direct) in [(only.cids, false), (unconfirmed, false), (only.direct_cids, true)] {
                 for cids in cids.chunks(PINS_AT_ONCE) {
-                    requests.push(NeedingDiskCall { disk: disk.id.clone(), cids: cids.to_vec(), are_direct });
+                    requests.push(NeedingDiskCall { disks: ids.clone(), cids: cids.to_vec(), are_direct });
                 }
             }
             for request in requests {
@@ -143,8 +145,10 @@ impl Operations {
         let listed = self.list_disks(&own).await?;
         // The connector explains what else is wrong.
         let disk = disks::find(&listed.disks, name).ok();
-        let Some(disk) = disk.filter(|disk| !disks::is_readable(disk) && !disk.id.is_empty()) else { return Ok(()) };
-        let loss = self.loss_of(&own, disk).await?;
+        let Some(disk) = disk.filter(|disk| !disks::is_readable(disk) && disk.state() != State::Unknown) else {
+            return Ok(());
+        };
+        let loss = self.loss_of(&own, &listed.disks, disk).await?;
         if loss.pins == 0 && !loss.at_least {
             return Ok(());
         }

@@ -28,6 +28,14 @@ pub fn is_readable(disk: &DataDisk) -> bool {
     matches!(disk.state(), State::Working | State::ReadOnly)
 }
 
+/// The other folders on the file system of a disk. They fail together with it.
+pub fn siblings<'a>(disks: &'a [DataDisk], disk: &DataDisk) -> Vec<&'a DataDisk> {
+    let first =
+        |disk: &DataDisk| if disk.shares_with.is_empty() { disk.folder.clone() } else { disk.shares_with.clone() };
+    let is_sibling = |other: &&DataDisk| other.id != disk.id && is_readable(other) && first(other) == first(disk);
+    disks.iter().filter(|_| is_readable(disk)).filter(is_sibling).collect()
+}
+
 /// The state without the removal, as programs get it.
 pub fn state_name(state: State) -> &'static str {
     match state {

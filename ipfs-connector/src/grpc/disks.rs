@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ipfs_node::EmbeddedNode;
+use pinfold_common::disk_label::MAX_DISKS;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::{Error, Result};
@@ -15,9 +16,8 @@ use tonic::{Request, Response, Status};
 
 use super::Shared;
 use super::holdings::check_count;
-use crate::error::ConnectorError;
 use crate::layout::Layout;
-use crate::layout::reports::{described, id_of, state_of};
+use crate::layout::reports::{described, needs_any, state_of};
 
 pub(super) struct DisksService(pub Arc<Shared>);
 
@@ -86,18 +86,16 @@ impl Disks for DisksService {
     }
 
     async fn needing(&self, request: Request<NeedingDiskCall>) -> Result<Response<NeedingDiskReply>, Status> {
-        let NeedingDiskCall { disk, cids, are_direct } = request.into_inner();
+        let NeedingDiskCall { disks, cids, are_direct } = request.into_inner();
         check_count(cids.len())?;
-        let disk = id_of(&DataDisk { id: disk, ..DataDisk::default() })?;
+        if disks.len() > MAX_DISKS {
+            return Err(Error::invalid(format!("disks: at most {MAX_DISKS} allowed")).into());
+        }
         let mode = if are_direct { PinMode::Direct } else { PinMode::Recursive };
-        let store = self.0.running_node()?.store();
+        let node = self.0.running_node()?;
         let mut reply = NeedingDiskReply::default();
         for cid in cids {
-            if store
-                .needs_disk(&cid_from_bytes(&cid)?, mode, disk)
-                .await
-                .map_err(|error| ConnectorError::from(ipfs_node::NodeError::from(error)))?
-            {
+            if needs_any(node, &cid_from_bytes(&cid)?, mode, &disks).await? {
                 reply.cids.push(cid);
             }
         }

@@ -13,7 +13,7 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::types::disk_change::Change;
 use pinfold_proto::types::{DataDisk, DiskChange, DiskChangeReply};
 
-use super::reports::{described, id_of};
+use super::reports::{described, parse_id};
 use super::{Layout, of_store};
 
 /// Number of uploads that are listed at a time.
@@ -45,7 +45,7 @@ impl Layout {
             let all = described(node).await?;
             let there = || all.iter().filter(|disk| Path::new(&disk.folder) == slot);
             if let Some(disk) = there().find(|disk| disks::is_readable(disk)) {
-                store.remove_disk(id_of(disk)?, Leaving::No).await.map_err(of_store)?;
+                store.remove_disk(parse_id(&disk.id)?, Leaving::No).await.map_err(of_store)?;
                 return Ok(reply(disk));
             }
             // Its disk may only be unmounted.
@@ -112,7 +112,7 @@ impl Layout {
             return Ok(reply(disk));
         }
 
-        let id = id_of(disk)?;
+        let id = parse_id(&disk.id)?;
         if !disks::is_readable(disk) && !is_forced {
             let uploads = uploads_on(node, id).await?;
             if uploads > 0 {

@@ -2,11 +2,13 @@
 
 use std::collections::HashSet;
 
+use ipfs_blockstore::store::Presence;
 use ipfs_node::disks::Fault;
 use ipfs_node::{DiskReport, EmbeddedNode};
 use pinfold_common::disk::Disk;
 use pinfold_common::disk_label::id_text;
-use pinfold_common::{Error, Result};
+use pinfold_common::model::pin::PinMode;
+use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::types::data_disk::State;
 use pinfold_proto::types::{DataDisk, DiskIndex};
 
@@ -16,8 +18,25 @@ pub async fn described(node: &EmbeddedNode) -> Result<Vec<DataDisk>> {
     Ok(node.store().disk_reports().await.map_err(of_store)?.into_iter().map(describe).collect())
 }
 
-pub fn id_of(disk: &DataDisk) -> Result<i64> {
-    i64::from_str_radix(&disk.id, 16).map_err(|_| Error::invalid("disk: must be the ID of a disk"))
+pub fn parse_id(id: &str) -> Result<i64> {
+    i64::from_str_radix(id, 16).map_err(|_| Error::invalid("disk: must be the ID of a disk"))
+}
+
+/// Whether a pin has a block on one of the disks with these IDs. A disk without an ID may have any missing block.
+pub async fn needs_any(node: &EmbeddedNode, root: &Cid, mode: PinMode, disks: &[String]) -> Result<bool> {
+    let store = node.store();
+    for id in disks {
+        let is_needed = if id.is_empty() {
+            let presence = store.presence(&[*root]).await.map_err(of_store)?;
+            presence != [Presence::Whole] && (mode, &presence[..]) != (PinMode::Direct, &[Presence::Intact])
+        } else {
+            store.needs_disk(root, mode, parse_id(id)?).await.map_err(of_store)?
+        };
+        if is_needed {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 pub fn state_of(fault: Option<Fault>) -> State {

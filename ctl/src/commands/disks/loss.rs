@@ -39,6 +39,9 @@ pub async fn run(client: &Client, encoding: Encoding, request: DiskLossRequest) 
             if loss.pins > cids.len() as u64 {
                 let _ = writeln!(text, "  and {} more", output::number_text(loss.pins - cids.len() as u64));
             }
+            if disk.has_index {
+                text += "The index is on that disk too, so the peer would serve nothing until it is rebuilt.\n";
+            }
             output::print(&text)?;
         }
     }

@@ -3,14 +3,16 @@
 mod listing;
 pub mod loss;
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pinfold_common::model::disks;
 use pinfold_common::size::size_text;
 use pinfold_proto::api::{DisksRequest, PeerDisks};
+use pinfold_proto::types::data_disk::State;
 use pinfold_proto::types::disk_change::Change;
-use pinfold_proto::types::{DiskChange, DiskChangeReply};
+use pinfold_proto::types::{DataDisk, DiskChange, DiskChangeReply};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -74,8 +76,8 @@ pub async fn run(global: &Global, client: &Client, command: DisksCommand) -> Out
             let added = change(client, Change::Add(prepare(global, client, &folder).await?), false).await?;
             let peer = wait_for_index(client, encoding).await?;
             let disk = peer.disks.iter().find(|disk| disk.id == added.id);
-            for remark in disk.map(disks::remarks).into_iter().filter(|remark| !remark.is_empty()) {
-                output::note(format_args!("Note: this disk {remark}. Is it mounted?"));
+            if let Some(other) = disk.and_then(|disk| other_use(global, &peer, disk)) {
+                output::note(format_args!("Note: this disk also has {other}. Is the right one mounted?"));
             }
             if let Some(index) = peer.index.filter(|index| !index.move_error.is_empty()) {
                 output::note(format_args!("Warning: {}; see `ctl disks move-index`", index.move_error));
@@ -86,12 +88,15 @@ pub async fn run(global: &Global, client: &Client, command: DisksCommand) -> Out
         DisksCommand::Rm { disk, force, no_wait } => {
             let is_id = disk.len() == 16 && disk.bytes().all(|byte| byte.is_ascii_hexdigit());
             let name = if is_id { disk } else { absolute(Path::new(&disk))? };
+            let before = own_disks(client).await?;
+            let advice = disks::find(&before.disks, &name).map(|disk| advice_after_removal(global, &before, disk));
             let leaving = change(client, Change::Remove(name), force).await?;
             if no_wait {
                 return print(encoding, &leaving, &format!("{} is leaving; see `ctl disks ls`", leaving.folder));
             }
             wait_for_removal(client, encoding, &leaving).await?;
-            print(encoding, &leaving, &format!("the peer no longer uses {}; you can pull its disk", leaving.folder))
+            let advice = advice.unwrap_or_default();
+            print(encoding, &leaving, &format!("the peer stores no blocks in {} any more{advice}", leaving.folder))
         }
         DisksCommand::MoveIndex { folder, force } => {
             let moving = change(client, Change::MoveIndex(prepare(global, client, &folder).await?), force).await?;
@@ -104,6 +109,28 @@ pub async fn run(global: &Global, client: &Client, command: DisksCommand) -> Out
             print(encoding, &moving, &format!("the index is in {}", moving.folder))
         }
     }
+}
+
+fn advice_after_removal(global: &Global, peer: &PeerDisks, disk: &DataDisk) -> String {
+    match other_use(global, peer, disk) {
+        Some(other) => format!("; do not pull its disk, which also has {other}"),
+        None if disk.state() == State::Working => "; you can pull its disk".to_owned(),
+        None => "; you can pull its disk, but its data has not been erased".to_owned(),
+    }
+}
+
+/// What else the peer needs on the file system of a disk.
+fn other_use(global: &Global, peer: &PeerDisks, disk: &DataDisk) -> Option<String> {
+    if !disks::is_readable(disk) {
+        return None;
+    }
+    let device_of = |folder: &Path| folder.metadata().ok().map(|found| found.dev());
+    let device = device_of(Path::new(&disk.folder));
+    let own = super::config::folder(global).ok().filter(|folder| device.is_some() && device_of(folder) == device);
+    let index = peer.index.as_ref().filter(|_| disk.has_index);
+    own.map(|folder| format!("the peer's folder {}", folder.display()))
+        .or(disks::siblings(&peer.disks, disk).first().map(|other| format!("the blocks in {}", other.folder)))
+        .or(index.map(|index| format!("the index in {} (see `ctl disks move-index`)", index.folder)))
 }
 
 fn absolute(folder: &Path) -> Outcome<String> {

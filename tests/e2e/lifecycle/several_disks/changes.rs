@@ -1,5 +1,8 @@
 //! Operators add and remove disks, move the index, and replace the machine.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
+
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_tests::content;
 use pinfold_tests::needs::are_met;
@@ -110,4 +113,69 @@ async fn a_replacement_adopts_all_disks_of_a_machine_with_its_only_copies() {
         wait_until_pinned(&cluster, &cid, &new.id()).await;
         assert_eq!(cat(&cluster, 0, &cid).await, Some(stored::file(&[piece])));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_is_absent_during_a_rebuild_is_not_given_up_lightly() {
+    let (cluster, root) = (start(1, "1h").await, tempfile::tempdir().unwrap());
+    let [first, second, aside] = ["first", "second", "aside"].map(|name| root.path().join(name));
+    let (peer, connector) = (&cluster.peer(0).folder, cluster.peer(0).service(ServiceKind::Connector).unwrap());
+    give_disks(peer, &[text(&first), text(&second)]).await;
+    let only = upload_to(&cluster, &[0], 1).await;
+    let used = if stored::is_on_disk(&first, 1) { &first } else { &second };
+
+    connector.stop().await;
+    std::fs::rename(used, &aside).unwrap();
+    std::fs::remove_dir_all(peer.join("ipfs")).unwrap();
+    connector.resume().await;
+
+    until_copy(&cluster, 0, &only, "pin_error", "").await;
+    for command in [["health", "--without", text(used)], ["disks", "rm", text(used)]] {
+        let (code, answer) = ctl(peer, &command).await;
+        assert!(code != 0 && answer.contains(&only), "{answer}");
+    }
+    std::fs::rename(&aside, used).unwrap();
+    until_copy(&cluster, 0, &only, "pinned", "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn folders_on_one_file_system_are_lost_together_so_it_is_not_to_be_pulled() {
+    let (cluster, root) = (start(1, "1h").await, tempfile::tempdir().unwrap());
+    let (peer, new) = (&cluster.peer(0).folder, root.path().join("new"));
+    let only = upload_to(&cluster, &[0], 1).await;
+    ctl_prints(peer, &["disks", "add", text(&new)]).await;
+
+    assert!(ctl(peer, &["health", "--without", text(&new)]).await.1.contains(&only));
+    let removal = ctl_prints(peer, &["disks", "rm", text(&new)]).await;
+    assert!(removal.contains("do not pull") && !removal.contains("you can pull"), "{removal}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_gives_the_folders_of_a_new_peer_to_its_user() {
+    if !are_met(&[Need::Root]) {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [peer, data, index] = ["peer", "data", "index"].map(|name| root.path().join(name));
+    std::fs::create_dir(&peer).unwrap();
+    std::os::unix::fs::chown(&peer, Some(1234), Some(1234)).unwrap();
+
+    ctl_prints(&peer, &["init", "--ipfs=embedded", "--offline", "--data", text(&data), "--index", text(&index)]).await;
+
+    assert_eq!([data, index].map(|folder| folder.metadata().map(|found| found.uid()).ok()), [Some(1234); 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_that_hangs_in_a_disk_does_not_keep_the_others_from_stopping() {
+    if !are_met(&LOOP) {
+        return;
+    }
+    let (cluster, disk) = (start(1, "1h").await, Disk::new(64));
+    give_disks(&cluster.peer(0).folder, &[disk.mount_point()]).await;
+    let _frozen = disk.device.freeze();
+    until_state(&cluster.peer(0).folder, &disk.folder, "hanging").await;
+
+    let stopping = cluster.peer(0).service(ServiceKind::Connector).unwrap().stop_within(Duration::from_secs(1));
+
+    tokio::time::timeout(Duration::from_secs(60), stopping).await.unwrap();
 }
