@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use ipfs_node::EmbeddedNode;
 use parking_lot::Mutex;
+use pinfold_common::disk_label::{self, Label};
 use pinfold_common::files::{PRIVATE, create_private_folder, write_atomically};
 use pinfold_common::model::content_backups::{new_disk_command, place_name};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
+
+use crate::layout::Layout;
 
 /// The file with the [`Record`], in the folder of the connector.
 const FILE: &str = "folders.json";
@@ -40,17 +43,21 @@ struct UsedFolder {
 #[derive(Clone)]
 pub struct DataFolder {
     path: String,
+    layout: Layout,
+    peer_id: String,
     peer_folder: PathBuf,
     file: PathBuf,
     record: Arc<Mutex<Record>>,
 }
 
 impl DataFolder {
-    pub fn load(folder: &Path, peer_folder: &Path, connector_folder: &Path) -> DataFolder {
+    pub fn load(layout: &Layout, peer_id: String, peer_folder: &Path, connector_folder: &Path) -> DataFolder {
         let file = connector_folder.join(FILE);
         let record = std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         DataFolder {
-            path: place_name(&folder.to_string_lossy()),
+            path: place_name(&layout.index().to_string_lossy()),
+            layout: layout.clone(),
+            peer_id,
             peer_folder: peer_folder.to_owned(),
             file,
             record: Arc::new(Mutex::new(record.unwrap_or_default())),
@@ -76,15 +83,39 @@ impl DataFolder {
         is_separate && self.is_empty()
     }
 
-    /// Says why the node is down, and what to do about it.
-    pub fn absence_text(&self) -> String {
+    /// Says why the node has to wait, and what to do about it.
+    pub fn obstacle(&self) -> Option<String> {
         let command = new_disk_command(&self.path);
-        format!("{} has held blocks and is now empty; mount its disk, or run `{command}` if the disk is new", self.path)
+        let advice = format!("mount its disk, or run `{command}` if the disk is new");
+        let absence = self.is_absent().then(|| format!("{} has held blocks and is now empty; {advice}", self.path));
+        absence.or_else(|| self.wrong_disk())
+    }
+
+    /// A node would take the blocks of a wrongly mounted disk for its own garbage.
+    fn wrong_disk(&self) -> Option<String> {
+        let folder = Path::new(&self.path);
+        let label = Label::read(folder).ok().flatten().filter(|_| !self.is_empty())?;
+        let is_foreign = label.peer != self.peer_id;
+        let has_index = EmbeddedNode::has_index(folder).unwrap_or(true);
+        let disks = self.layout.disks();
+        let is_wrong = if disks.is_empty() || disks.contains(&self.layout.index()) {
+            // A new peer may adopt the disk of an earlier one.
+            is_foreign && !has_index && self.record.lock().used.iter().any(|used| used.path == self.path)
+        } else {
+            is_foreign || !has_index
+        };
+        is_wrong.then(|| {
+            format!("{} has a data disk of {}, and no index of this peer; mount the right disk", self.path, label.peer)
+        })
     }
 
     /// Lets a new store begin in the folder, if that is `place`. Returns false if the node does not wait for it.
     pub fn accept_new_disk(&self, place: &str) -> Result<bool> {
-        if place_name(place) != self.path || !self.is_absent() {
+        if !disk_label::variants(Path::new(&place_name(place))).contains(&PathBuf::from(&self.path)) {
+            return Ok(false);
+        }
+        self.wrong_disk().map_or(Ok(()), |why| Err(Error::rejected(why)))?;
+        if !self.is_absent() {
             return Ok(false);
         }
         let writable = create_private_folder(Path::new(&self.path))

@@ -19,6 +19,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::data_folder::DataFolder;
 use crate::disks::{Failure, Fault};
 use crate::gateway::{BesideKubo, GatewayPorts, Holders, Pinset};
 use crate::kubo::KuboNode;
@@ -123,8 +124,8 @@ fn store_failure(config: &Config, surroundings: &Surroundings) -> Option<Failure
 fn due_stage(config: &Config, surroundings: &Surroundings, now: &Stage, fatal: Option<&Failure>) -> Stage {
     let has_node = !matches!(now, Stage::Absent(_));
     let Some(failure) = store_failure(config, surroundings) else {
-        let absent = surroundings.data_folder.as_ref().filter(|folder| !has_node && folder.is_absent());
-        return absent.map_or(Stage::Writable, |folder| Stage::Absent(folder.absence_text()));
+        let obstacle = surroundings.data_folder.as_ref().filter(|_| !has_node).and_then(DataFolder::obstacle);
+        return obstacle.map_or(Stage::Writable, Stage::Absent);
     };
     match failure.fault {
         Fault::ReadOnly if fatal != Some(&failure) => Stage::ReadOnly,

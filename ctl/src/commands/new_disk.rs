@@ -43,11 +43,12 @@ fn configured(global: &Global, place: &str) -> Outcome<Option<PathBuf>> {
     let Some(args) = config::args_of_local_peer(global)? else { return Ok(None) };
     let Ok((file, _)) = File::load_valid_part(&args) else { return Ok(None) };
     let path_of = |value: &String| PathBuf::from(place_name(&file.folder().join(value).to_string_lossy()));
-    let mut singles = [DATA_FOLDER, "backup.target"].into_iter().filter_map(|key| file.string(key).ok());
-    if singles.any(|value| !value.is_empty() && path_of(&value) == Path::new(place)) {
+    let target = file.string("backup.target").unwrap_or_default();
+    if !target.is_empty() && path_of(&target) == Path::new(place) {
         return Ok(Some(place.into()));
     }
-    let disks = file.strings(DISKS).unwrap_or_default();
+    let mut disks = file.strings(DISKS).unwrap_or_default();
+    disks.extend(file.string(DATA_FOLDER).ok().filter(|folder| !folder.is_empty()));
     Ok(disks.iter().map(path_of).find(|disk| disk_label::variants(Path::new(place)).contains(disk)))
 }
 

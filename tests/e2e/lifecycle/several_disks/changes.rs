@@ -179,3 +179,36 @@ async fn a_service_that_hangs_in_a_disk_does_not_keep_the_others_from_stopping()
 
     tokio::time::timeout(Duration::from_secs(60), stopping).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_disk_in_the_place_of_the_index_is_left_alone_and_a_new_disk_is_named_by_its_mount_point() {
+    let (cluster, root) = (start(2, "1h").await, tempfile::tempdir().unwrap());
+    let [own, theirs, ssd, aside] = ["own", "theirs", "ssd", "aside"].map(|name| root.path().join(name));
+    let (peer, connector) = (&cluster.peer(1).folder, cluster.peer(1).service(ServiceKind::Connector).unwrap());
+    let index = ssd.join("pinfold");
+    std::fs::create_dir(&ssd).unwrap();
+    give_disks(peer, &[text(&own)]).await;
+    give_disks(&cluster.peer(0).folder, &[text(&theirs)]).await;
+    let cid = upload_to(&cluster, &[0, 1], 1).await;
+    ctl_prints(peer, &["disks", "move-index", text(&index)]).await;
+
+    for wrong in [&theirs, &own] {
+        connector.stop().await;
+        std::fs::remove_dir_all(&index).unwrap();
+        super::super::copy_folder(wrong, &aside);
+        std::fs::rename(&aside, &index).unwrap();
+        connector.resume().await;
+
+        until_state(peer, &own, "unknown").await;
+        assert!(ctl(peer, &["new-disk", text(&ssd)]).await.1.contains("has a data disk"));
+        assert!(!index.join("store.db").exists());
+    }
+
+    connector.stop().await;
+    std::fs::remove_dir_all(&index).unwrap();
+    connector.resume().await;
+    until_state(peer, &own, "unknown").await;
+    ctl_prints(peer, &["new-disk", text(&ssd)]).await;
+    until_state(peer, &own, "working").await;
+    until_copy(&cluster, 1, &cid, "pinned", "").await;
+}
