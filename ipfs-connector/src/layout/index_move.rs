@@ -259,6 +259,10 @@ fn clear_source(index: &Path, disks: &[PathBuf]) -> io::Result<()> {
         if fs::read(folder.join(IDENTITY)).is_ok_and(|found| found == identity)
             && folder.canonicalize()? != index.canonicalize()?
         {
+            if !folder.join(disk_label::FILE).exists() {
+                // A leftover only wastes a few MB.
+                let _ = fs::remove_file(folder.join("reserve"));
+            }
             delete_index(&folder)?;
             is_found = true;
         }
@@ -313,5 +317,24 @@ mod tests {
         assert_eq!(names(&new), ["identity", "store.db"]);
         assert_eq!(names(&other), ["letter.pdf", "lock", "packs"]);
         assert_eq!(names(&old), ["identity", "letter.pdf", "lock", "packs", "store.db"]);
+    }
+
+    #[test]
+    fn the_reserve_of_the_old_folder_is_freed_unless_that_stays_a_disk() {
+        for is_disk in [false, true] {
+            let root = tempfile::tempdir().unwrap();
+            let [old, new] = ["old", "new"].map(|name| root.path().join(name));
+            store(&old, "own");
+            fs::write(old.join("reserve"), "room").unwrap();
+            if is_disk {
+                disk_label::Label::blank().write(&old).unwrap();
+            }
+            fs::create_dir(&new).unwrap();
+            copy_index(Some(&old), &new).unwrap();
+
+            clear_source(&new, &[]).unwrap();
+
+            assert_eq!(old.join("reserve").exists(), is_disk);
+        }
     }
 }

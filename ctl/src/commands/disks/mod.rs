@@ -94,7 +94,10 @@ pub async fn run(global: &Global, client: &Client, command: DisksCommand) -> Out
             if no_wait {
                 return print(encoding, &leaving, &format!("{} is leaving; see `ctl disks ls`", leaving.folder));
             }
-            wait_for_removal(client, encoding, &leaving).await?;
+            let after = wait_for_removal(client, encoding, &leaving).await?;
+            for disk in after.disks.iter().filter(|disk| !disks::is_readable(disk)) {
+                output::note(format_args!("Warning: {} is {}; see `ctl health`", disk.folder, disks::state_text(disk)));
+            }
             let advice = advice.unwrap_or_default();
             print(encoding, &leaving, &format!("the peer stores no blocks in {} any more{advice}", leaving.folder))
         }
@@ -200,7 +203,8 @@ async fn wait_for_index(client: &Client, encoding: Encoding) -> Outcome<PeerDisk
     }
 }
 
-async fn wait_for_removal(client: &Client, encoding: Encoding, leaving: &DiskChangeReply) -> Outcome {
+/// Returns the disks that stay.
+async fn wait_for_removal(client: &Client, encoding: Encoding, leaving: &DiskChangeReply) -> Outcome<PeerDisks> {
     let failed = |why: String| Err(Failure::local(format!("removing {}", leaving.folder), why));
     let bar = progress::bytes(encoding, Some(0));
     let mut moved_at = Instant::now();
@@ -211,7 +215,7 @@ async fn wait_for_removal(client: &Client, encoding: Encoding, leaving: &DiskCha
         match peer.disks.iter().find(|disk| disk.id == leaving.id && !disk.id.is_empty()) {
             None if has_node => {
                 bar.finish_and_clear();
-                return Ok(());
+                return Ok(peer);
             }
             None => {}
             Some(disk) if !disk.is_leaving => return failed("somebody has cancelled the removal".to_owned()),
