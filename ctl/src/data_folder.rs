@@ -6,8 +6,9 @@ use std::path::{Component, Path, PathBuf};
 
 use pinfold_common::config::File;
 use pinfold_common::disk_label::{self, Label, MAX_DISKS, SUBFOLDER};
-use pinfold_common::files::create_private_folder;
+use pinfold_common::files::{create_private_folder, is_locked};
 use pinfold_common::program::used_disk::{self, has_store};
+use pinfold_common::security::invitation::Invitation;
 use pinfold_common::{Error, Result};
 use rustix::process::{getegid, geteuid};
 
@@ -66,7 +67,7 @@ pub fn check_disks<'a>(disks: &'a [PathBuf], index: Option<&PathBuf>) -> Result<
             other.display()
         )));
     }
-    let with_index = disks.iter().find(|disk| ["store.db", "index.db"].iter().any(|name| disk.join(name).exists()));
+    let with_index = disks.iter().find(|disk| has_index(disk));
     if let Some(disk) = with_index.filter(|_| index.is_some()) {
         let disk = disk.display();
         return Err(Error::invalid(format!(
@@ -74,6 +75,33 @@ pub fn check_disks<'a>(disks: &'a [PathBuf], index: Option<&PathBuf>) -> Result<
         )));
     }
     Ok(with_index)
+}
+
+/// Refuses a disk that another peer still needs.
+pub fn check_unowned(disks: &[PathBuf], invitation: Option<&Invitation>) -> Result<()> {
+    let stays =
+        |peer: &str| invitation.zip(peer.parse().ok()).is_some_and(|(cluster, id)| cluster.has_staying_member(&id));
+    let has_index = disks.iter().any(|disk| has_index(disk));
+    for disk in disks {
+        let Some(label) = Label::read(disk).ok().flatten() else { continue };
+        if is_locked(disk) {
+            return Err(Error::invalid(format!("a running peer uses {}; choose another disk", disk.display())));
+        }
+        // With its index, the new peer knows the pins of the disk, and keeps them.
+        if has_store(disk) && !has_index && stays(&label.peer) {
+            return Err(Error::invalid(format!(
+                "{} has content of the member {peer}; to take its place, join with the invitation of `ctl peers invite \
+                 --replace {peer}`",
+                disk.display(),
+                peer = label.peer
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn has_index(folder: &Path) -> bool {
+    ["store.db", "index.db"].iter().any(|name| folder.join(name).exists())
 }
 
 /// Marks the new ones of these folders as disks. The peer writes to no folder without a label.

@@ -28,6 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 #[serde(default)]
 struct Record {
     used: Vec<UsedFolder>,
+    /// Whether a node of this peer has run.
+    has_run: bool,
     /// The Unix time at which a new store last took the place of one with blocks; 0: never.
     emptied_seconds: i64,
 }
@@ -100,12 +102,17 @@ impl DataFolder {
         let disks = self.layout.disks();
         let is_wrong = if disks.is_empty() || disks.contains(&self.layout.index()) {
             // A new peer may adopt the disk of an earlier one.
-            is_foreign && !has_index && self.record.lock().used.iter().any(|used| used.path == self.path)
+            let record = self.record.lock();
+            is_foreign && !has_index && (record.has_run || !record.used.is_empty())
         } else {
             is_foreign || !has_index
         };
         is_wrong.then(|| {
-            format!("{} has a data disk of {}, and no index of this peer; mount the right disk", self.path, label.peer)
+            format!(
+                "{} has a data disk of {}, and no index of this peer; mount the right disk, or give that \
+                 disk to the replacement of its peer",
+                self.path, label.peer
+            )
         })
     }
 
@@ -164,6 +171,9 @@ impl DataFolder {
 
     /// Returns whether the folder is recorded.
     pub fn note_if_used(&self, node: &EmbeddedNode) -> Result<bool> {
+        if !self.record.lock().has_run {
+            self.change(|record| record.has_run = true)?;
+        }
         if node.usage().blocks == Some(0) {
             return Ok(false);
         }

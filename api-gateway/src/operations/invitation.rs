@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use multiaddr::Multiaddr;
-use pinfold_common::address::{is_loopback, multiaddr_of};
+use pinfold_common::address::{is_loopback, multiaddr_of, peer_of};
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::machine::interfaces;
 use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeerState};
 use pinfold_common::rpc::channel::call;
+use pinfold_common::security::invitation::short_id;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::types::{InvitationsCall, InvitationsReply};
@@ -131,8 +132,15 @@ impl Operations {
             User::Anyone | User::Outsider | User::Nobody => Vec::new(),
             User::Named(_) => secrets.used.as_bytes().to_vec(),
         };
-        let members = members.iter().map(Multiaddr::to_vec).collect();
-        let invitation = types::Invitation { secret, members, settings: self.shared_settings.to_vec(), replacement };
+        let is_listed = |peer: &PeerId| members.iter().any(|member| peer_of(member) == Some(*peer));
+        let others = peerset.peers.iter().map(|info| &info.peer_id).filter(|peer| !is_listed(peer));
+        let invitation = types::Invitation {
+            secret,
+            members: members.iter().map(Multiaddr::to_vec).collect(),
+            settings: self.shared_settings.to_vec(),
+            replacement,
+            other_members: others.map(short_id).collect(),
+        };
         Ok(api::InviteReply { invitation: Some(invitation), secret_fingerprint: secrets.used.fingerprint() })
     }
 }

@@ -13,7 +13,7 @@ use prost::Message as _;
 use ring::digest::{SHA256, digest};
 
 use crate::security::secret::ClusterSecret;
-use crate::{Error, Result, address};
+use crate::{Error, PeerId, Result, address};
 
 /// Environment variable with the invitation of a new peer.
 pub const INVITATION_VARIABLE: &str = "PINFOLD_INVITATION";
@@ -29,13 +29,28 @@ pub struct Invitation {
     /// Settings that must be equal on all peers.
     pub settings: Vec<KeyValue>,
     pub replacement: Option<types::Replacement>,
+    /// The [short IDs](short_id) of the members that are neither in `members` nor replaced.
+    pub other_members: Vec<u32>,
+}
+
+/// The end of a peer ID. It keeps the invitation of a large cluster short.
+pub fn short_id(peer: &PeerId) -> u32 {
+    peer.to_bytes().last_chunk().copied().map_or(0, u32::from_be_bytes)
+}
+
+impl Invitation {
+    /// Whether this peer is a member that the new one does not replace.
+    pub fn has_staying_member(&self, peer: &PeerId) -> bool {
+        let is_listed = self.members.iter().any(|member| address::peer_of(member) == Some(*peer));
+        is_listed || self.other_members.contains(&short_id(peer))
+    }
 }
 
 impl TryFrom<types::Invitation> for Invitation {
     type Error = Error;
 
     fn try_from(message: types::Invitation) -> Result<Invitation> {
-        let types::Invitation { secret, members, settings, replacement } = message;
+        let types::Invitation { secret, members, settings, replacement, other_members } = message;
         let invalid = |what: &str| Error::invalid(format!("invitation: {what}"));
         let parse = |bytes: Vec<u8>| {
             let member = Multiaddr::try_from(bytes).map_err(|_| invalid("a member has no valid address"))?;
@@ -48,7 +63,7 @@ impl TryFrom<types::Invitation> for Invitation {
             return Err(invalid("names no member of the cluster"));
         }
         let secret = ClusterSecret::from_bytes(&secret).map_err(|error| error.context("invitation"))?;
-        Ok(Invitation { secret, members, settings, replacement })
+        Ok(Invitation { secret, members, settings, replacement, other_members })
     }
 }
 
@@ -60,6 +75,7 @@ impl fmt::Display for Invitation {
             members: self.members.iter().map(Multiaddr::to_vec).collect(),
             settings: self.settings.clone(),
             replacement: self.replacement.clone(),
+            other_members: self.other_members.clone(),
         };
         let mut bytes = message.encode_to_vec();
         bytes.extend(checksum(&bytes));
@@ -104,7 +120,8 @@ mod tests {
     fn invitation() -> Invitation {
         let settings = vec![KeyValue { key: "cluster.replication_factor_min".to_owned(), value: "2".to_owned() }];
         let replacement = Some(types::Replacement { node_id: 7, ..types::Replacement::default() });
-        Invitation { secret: ClusterSecret::generate(), members: vec![MEMBER.parse().unwrap()], settings, replacement }
+        let members = vec![MEMBER.parse().unwrap()];
+        Invitation { secret: ClusterSecret::generate(), members, settings, replacement, other_members: vec![9] }
     }
 
     #[test]

@@ -245,6 +245,14 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
     };
     let machine = with_role(new.machine, invitation.as_ref());
     let keys = keys(NewPeer { machine: &machine, ..new })?;
+    let setting = |wanted: &str| keys.iter().find(|(key, _)| *key == wanted).map(|(_, value)| value.clone());
+    let disks: Vec<PathBuf> = setting(DISKS).and_then(|disks| serde_json::from_value(disks).ok()).unwrap_or_default();
+    let disks: Vec<PathBuf> = disks.iter().map(|disk| folder.join(disk)).collect();
+    let index =
+        setting(DATA_FOLDER).and_then(|index| index.as_str().map(PathBuf::from)).filter(|index| index.is_absolute());
+    data_folder::check_unowned(&Vec::from_iter(disks.iter().chain(&index).cloned()), invitation.as_ref())
+        .map_err(|error| Failure::local("reading --data", error))?;
+
     create_private_folder(folder).map_err(|error| Failure::local(format!("creating {}", folder.display()), error))?;
     let failed = |error: pinfold_common::Error| Failure::local("initialising", error);
     // Create the identity first. After an interruption, `ctl init --if-missing` continues only if there is no
@@ -255,16 +263,8 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
         new.save(folder).map_err(failed)?;
         output::note(format_args!("new identity written to {} ({})", identity.display(), new.peer_id));
     }
-    let disks =
-        keys.iter().find(|(key, _)| *key == DISKS).and_then(|(_, disks)| serde_json::from_value(disks.clone()).ok());
-    let disks: Vec<PathBuf> = disks.unwrap_or_default();
-    let index = keys.iter().find(|(key, _)| *key == DATA_FOLDER).and_then(|(_, index)| index.as_str());
-    index
-        .filter(|index| Path::new(index).is_absolute())
-        .map(Path::new)
-        .map_or(Ok(()), data_folder::create)
-        .map_err(failed)?;
-    data_folder::label_new(&Vec::from_iter(disks.iter().map(|disk| folder.join(disk)))).map_err(failed)?;
+    index.as_deref().map_or(Ok(()), data_folder::create).map_err(failed)?;
+    data_folder::label_new(&disks).map_err(failed)?;
     write_new(folder, keys).map_err(failed)?;
     output::note(format_args!("configuration written to {}.", folder.join(FILE_NAME).display()));
     PlannedJoin::remove(folder).map_err(failed)?;

@@ -224,8 +224,13 @@ mod tests {
     #[test]
     fn only_a_new_invitation_changes_the_secret_and_a_left_over_one_replaces_no_peer() {
         let replacement = Some(Replacement { node_id: 5, force: true, ..Replacement::default() });
-        let invitation =
-            Invitation { secret: ClusterSecret::generate(), members: Vec::new(), settings: Vec::new(), replacement };
+        let invitation = Invitation {
+            secret: ClusterSecret::generate(),
+            members: Vec::new(),
+            settings: Vec::new(),
+            replacement,
+            other_members: Vec::new(),
+        };
         let outcome = |secret: &ClusterSecret, returns: bool, is_seen: bool| {
             let folder = tempfile::tempdir().unwrap();
             let folder = folder.path();
@@ -254,7 +259,13 @@ mod tests {
         let keys = vec![("cluster.secret", json!(current.to_hex())), ("cluster.bootstrap", json!([member]))];
         config::write_new(folder.path(), keys).unwrap();
 
-        let left_over = Invitation { secret: old, members: Vec::new(), settings: Vec::new(), replacement: None };
+        let left_over = Invitation {
+            secret: old,
+            members: Vec::new(),
+            settings: Vec::new(),
+            replacement: None,
+            other_members: Vec::new(),
+        };
         follow(folder.path(), &left_over).unwrap();
 
         let file = File::load(&Args { folder: Some(folder.path().to_owned()), ..Args::default() }).unwrap();

@@ -168,6 +168,11 @@ pub fn read_end(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Whether a process has [locked](lock_folder) this folder.
+pub fn is_locked(folder: &Path) -> bool {
+    File::open(folder.join(LOCK_FILE)).is_ok_and(|file| file.try_lock().is_err())
+}
+
 /// Locks a folder for this process until the returned file is dropped. Creates the folder if it does not exist, and
 /// removes the access of other users. If another process has the lock, the error names its process ID.
 pub fn lock_folder(folder: &Path) -> Result<File> {

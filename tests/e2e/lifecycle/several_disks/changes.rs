@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
+use pinfold_common::security::invitation::Invitation;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_tests::content;
 use pinfold_tests::needs::are_met;
@@ -96,9 +97,19 @@ async fn the_index_leaves_a_data_disk_moves_on_request_and_is_rebuilt_without_an
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_adopts_all_disks_of_a_machine_with_its_only_copies() {
     let (cluster, root) = (start(3, "1h").await, tempfile::tempdir().unwrap());
-    let [first, second] = ["first", "second"].map(|name| root.path().join(name));
-    give_disks(&cluster.peer(2).folder, &[text(&first), text(&second)]).await;
-    let only = [upload_onto(&cluster, &[2], &first, 10).await, upload_onto(&cluster, &[2], &second, 20).await];
+    let [first, second, aside] = ["first", "second", "aside"].map(|name| root.path().join(name));
+    let peer = &cluster.peer(2).folder;
+    give_disks(peer, &[text(&first), text(&second)]).await;
+    // Folders on one file system are equally full, so only the absence of one decides which gets an upload.
+    let mut only = Vec::new();
+    for (absent, piece) in [(&first, 1), (&second, 2)] {
+        std::fs::rename(absent, &aside).unwrap();
+        until_state(peer, absent, "absent").await;
+        only.push((upload_to(&cluster, &[2], piece).await, piece));
+        std::fs::rename(&aside, absent).unwrap();
+        until_state(peer, absent, "working").await;
+    }
+    assert!(stored::is_on_disk(&second, 1) && stored::is_on_disk(&first, 2));
     cluster.peer(2).kill().await;
     cluster.leader(&[0, 1]).await;
     let disks = ["--data", text(&second), "--data", text(&first)];
@@ -211,4 +222,52 @@ async fn a_data_disk_in_the_place_of_the_index_is_left_alone_and_a_new_disk_is_n
     ctl_prints(peer, &["new-disk", text(&ssd)]).await;
     until_state(peer, &own, "working").await;
     until_copy(&cluster, 1, &cid, "pinned", "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_of_a_member_is_taken_neither_by_a_new_peer_nor_by_an_empty_one() {
+    let (cluster, root) = (start(3, "1s").await, tempfile::tempdir().unwrap());
+    let [theirs, new] = ["theirs", "new"].map(|name| root.path().join(name));
+    give_disks(&cluster.peer(1).folder, &[text(&theirs)]).await;
+    upload_to(&cluster, &[1], 1).await;
+    let invitation = invite(&cluster, &[]).await;
+    let init = ["init", "--ipfs=embedded", "--offline", "--join", &invitation, "--data", text(&theirs)];
+    let [empty, owner] = [2, 1].map(|peer| cluster.peer(peer).service(ServiceKind::Connector).unwrap());
+
+    assert!(ctl(&new, &init).await.1.contains("a running peer uses"));
+    owner.stop().await;
+    assert!(ctl(&new, &init).await.1.contains("--replace"));
+
+    // An invitation has no address of a member that is down.
+    cluster.peer(1).kill().await;
+    let is_listed = |text: &str| text.parse::<Invitation>().unwrap().members.len() == 3;
+    eventually("the silence of the owner", || async { !is_listed(&invite(&cluster, &[]).await) }).await;
+    let invitation = invite(&cluster, &[]).await;
+    let init = ["init", "--ipfs=embedded", "--offline", "--join", &invitation, "--data", text(&theirs)];
+    assert!(ctl(&new, &init).await.1.contains("--replace"));
+
+    let folder = cluster.peer(2).folder.join("ipfs");
+    empty.stop().await;
+    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::rename(&theirs, &folder).unwrap();
+    empty.resume().await;
+    eventually("the refusal", || async {
+        listed(&cluster.peer(2).folder).await.to_string().contains("has a data disk")
+    })
+    .await;
+    assert!(!folder.join("store.db").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_ends_with_a_warning_if_a_remaining_disk_cannot_be_read() {
+    let (cluster, root) = (start(1, "1h").await, tempfile::tempdir().unwrap());
+    let [first, second, third, aside] = ["first", "second", "third", "aside"].map(|name| root.path().join(name));
+    let peer = &cluster.peer(0).folder;
+    give_disks(peer, &[text(&first), text(&second), text(&third)]).await;
+    std::fs::rename(&third, aside).unwrap();
+    until_state(peer, &third, "absent").await;
+
+    let removal = ctl_prints(peer, &["disks", "rm", text(&first)]).await;
+
+    assert!(removal.contains(&format!("Warning: {} is absent", third.display())), "{removal}");
 }

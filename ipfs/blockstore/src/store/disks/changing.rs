@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_base::disk_label::{self, Label, MAX_DISKS};
-use pinfold_base::files::create_private_folder;
+use pinfold_base::files::{create_private_folder, is_locked};
 use pinfold_base::size::size_text;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -236,11 +236,6 @@ fn label(
 /// Whether a folder has been on a file system at this mount point, and is now on the one around it.
 fn is_unmounted(mount_point: &Path, folder: &Path) -> bool {
     mount_point.parent().is_some_and(|parent| parent.starts_with(file_systems::mount_point_of(folder)))
-}
-
-/// Whether a running peer uses the folder.
-fn is_locked(folder: &Path) -> bool {
-    fs::File::open(folder.join("lock")).is_ok_and(|file| file.try_lock().is_err())
 }
 
 /// Deletes what is left on a disk, unless it still has blocks.
