@@ -402,9 +402,14 @@ impl EmbeddedNode {
 
     /// Stores blocks that nothing holds, so that they are garbage from the start.
     pub async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
+        self.put_garbage(blocks, Release::Expired).await
+    }
+
+    /// The same with another reason for the release.
+    pub async fn put_garbage(&self, blocks: Blocks, why: Release) -> Result<PutReport> {
         let hold = self.0.store.open_hold();
         let report = self.put_under(&hold, blocks).await?;
-        self.0.store.end_holds(&[hold.id()], Release::Expired).await?;
+        self.0.store.end_holds(&[hold.id()], why).await?;
         Ok(report)
     }
 
