@@ -8,6 +8,7 @@ use pinfold_common::config::File;
 use pinfold_common::disk_label::{self, Label, MAX_DISKS, SUBFOLDER};
 use pinfold_common::files::{create_private_folder, is_locked};
 use pinfold_common::program::used_disk::{self, has_store};
+use pinfold_common::security::identity::Identity;
 use pinfold_common::security::invitation::Invitation;
 use pinfold_common::{Error, Result};
 use rustix::process::{getegid, geteuid};
@@ -78,9 +79,9 @@ pub fn check_disks<'a>(disks: &'a [PathBuf], index: Option<&PathBuf>) -> Result<
 }
 
 /// Refuses a disk that another peer still needs.
-pub fn check_unowned(disks: &[PathBuf], invitation: Option<&Invitation>) -> Result<()> {
-    let stays =
-        |peer: &str| invitation.zip(peer.parse().ok()).is_some_and(|(cluster, id)| cluster.has_staying_member(&id));
+pub fn check_unowned(peer_folder: &Path, disks: &[PathBuf], invitation: Option<&Invitation>) -> Result<()> {
+    let members = invitation.map(Invitation::staying_members).unwrap_or_default();
+    let own = Identity::load(peer_folder).map(|identity| identity.peer_id.to_string()).unwrap_or_default();
     let has_index = disks.iter().any(|disk| has_index(disk));
     for disk in disks {
         let Some(label) = Label::read(disk).ok().flatten() else { continue };
@@ -88,7 +89,7 @@ pub fn check_unowned(disks: &[PathBuf], invitation: Option<&Invitation>) -> Resu
             return Err(Error::invalid(format!("a running peer uses {}; choose another disk", disk.display())));
         }
         // With its index, the new peer knows the pins of the disk, and keeps them.
-        if has_store(disk) && !has_index && stays(&label.peer) {
+        if has_store(disk) && !has_index && label.peer != own && members.contains(&label.peer) {
             return Err(Error::invalid(format!(
                 "{} has content of the member {peer}; to take its place, join with the invitation of `ctl peers invite \
                  --replace {peer}`",

@@ -1,24 +1,27 @@
 //! Remembers which folders have held the blocks of the embedded node. If one outside of the peer's folder is empty, its
-//! disk is probably not mounted, and a new store there would fill another disk.
+//! disk is probably not mounted, and a new store there would fill another disk. Also decides whose disks a new peer takes over.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ipfs_node::EmbeddedNode;
+use ipfs_node::disks::{Predecessors, file_systems};
 use parking_lot::Mutex;
 use pinfold_common::disk_label::{self, Label};
-use pinfold_common::files::{PRIVATE, create_private_folder, write_atomically};
+use pinfold_common::files::{PRIVATE, create_private_folder, read_small, write_atomically};
+use pinfold_common::machine::member::{MEMBER_FILE, PlannedJoin, StayingMembers};
 use pinfold_common::model::content_backups::{new_disk_command, place_name};
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Error, Result};
+use pinfold_common::{Error, PeerId, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::layout::Layout;
+use crate::layout::{Layout, OWNER_FILE};
 
 /// The file with the [`Record`], in the folder of the connector.
 const FILE: &str = "folders.json";
+const MAX_OWNER_BYTES: u64 = 256;
 /// Interval at which the connector looks for the first block.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause after the record could not be written.
@@ -28,8 +31,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 #[serde(default)]
 struct Record {
     used: Vec<UsedFolder>,
-    /// Whether a node of this peer has run.
-    has_run: bool,
+    /// The ID of this peer, once it has been a member with all its disks. It takes over no further ones then.
+    settled_as: String,
     /// The Unix time at which a new store last took the place of one with blocks; 0: never.
     emptied_seconds: i64,
 }
@@ -39,6 +42,8 @@ struct UsedFolder {
     path: String,
     /// Whether it lay outside of the peer's folder, with links followed.
     is_separate: bool,
+    #[serde(default)]
+    mount_point: PathBuf,
 }
 
 /// The configured folder of the embedded node. All clones share their state.
@@ -90,35 +95,79 @@ impl DataFolder {
         let command = new_disk_command(&self.path);
         let advice = format!("mount its disk, or run `{command}` if the disk is new");
         let absence = self.is_absent().then(|| format!("{} has held blocks and is now empty; {advice}", self.path));
-        absence.or_else(|| self.wrong_disk())
+        let waits = self.has_only_index() && !self.is_settled() && self.is_undecided();
+        let wait = waits.then(|| "the peer takes over its disks when it has a cluster".to_owned());
+        absence.or(wait).or_else(|| self.wrong_disk())
     }
 
-    /// A node would take the blocks of a wrongly mounted disk for its own garbage.
+    /// The mount point of the disk that the node waits for, if nothing is mounted there.
+    pub fn empty_mount_point(&self) -> Option<PathBuf> {
+        let used = self.record.lock().used.iter().find(|used| used.path == self.path)?.clone();
+        let is_empty = self.is_absent() && file_systems::is_unmounted(&used.mount_point, Path::new(&self.path));
+        is_empty.then_some(used.mount_point)
+    }
+
+    /// Whether the folder has only the index.
+    pub fn has_only_index(&self) -> bool {
+        let disks = self.layout.disks();
+        !disks.is_empty() && !disks.contains(&self.layout.index())
+    }
+
+    pub fn predecessors(&self) -> Predecessors {
+        let folder = self.clone();
+        Predecessors::new(move |peer| folder.may_use_disks_of(peer))
+    }
+
+    fn is_settled(&self) -> bool {
+        self.record.lock().settled_as == self.peer_id
+    }
+
+    fn is_undecided(&self) -> bool {
+        PlannedJoin::load(&self.peer_folder).map_or(true, |plan| plan.is_some_and(|plan| plan.is_undecided()))
+    }
+
+    /// A new peer takes over the disks of an earlier one, once it knows that this is no member that stays.
+    fn may_use_disks_of(&self, peer: &str) -> bool {
+        let has_left = || StayingMembers::load(&self.peer_folder).is_ok_and(|members| !members.contains(peer));
+        peer == self.peer_id || (!self.is_settled() && !self.is_undecided() && has_left())
+    }
+
+    /// A node would take the blocks of a wrongly mounted disk for its own garbage, or a wrong index for its own.
     fn wrong_disk(&self) -> Option<String> {
         let folder = Path::new(&self.path);
+        let advice = "mount the right disk, or give that disk to the replacement of its peer";
+        if self.has_only_index()
+            && let Some(owner) = self.owner().filter(|owner| !self.may_use_disks_of(owner))
+        {
+            return Some(format!("{} has the index of {owner}; {advice}", self.path));
+        }
+
         let label = Label::read(folder).ok().flatten().filter(|_| !self.is_empty())?;
-        let is_foreign = label.peer != self.peer_id;
         let has_index = EmbeddedNode::has_index(folder).unwrap_or(true);
-        let disks = self.layout.disks();
-        let is_wrong = if disks.is_empty() || disks.contains(&self.layout.index()) {
-            // A new peer may adopt the disk of an earlier one.
-            let record = self.record.lock();
-            is_foreign && !has_index && (record.has_run || !record.used.is_empty())
+        let is_wrong = if self.has_only_index() {
+            !has_index || !self.may_use_disks_of(&label.peer)
         } else {
-            is_foreign || !has_index
+            // A peer of an earlier release has had blocks, but is not recorded as settled.
+            let has_had_blocks = !self.record.lock().used.is_empty() && label.peer != self.peer_id;
+            !has_index && (has_had_blocks || !self.may_use_disks_of(&label.peer))
         };
-        is_wrong.then(|| {
-            format!(
-                "{} has a data disk of {}, and no index of this peer; mount the right disk, or give that \
-                 disk to the replacement of its peer",
-                self.path, label.peer
-            )
-        })
+        is_wrong
+            .then(|| format!("{} has a data disk of {}, and no index of this peer; {advice}", self.path, label.peer))
+    }
+
+    /// `None` if the file is missing or damaged.
+    fn owner(&self) -> Option<String> {
+        let bytes = read_small(&Path::new(&self.path).join(OWNER_FILE), MAX_OWNER_BYTES).ok()??;
+        String::from_utf8(bytes).ok().filter(|owner| owner.parse::<PeerId>().is_ok())
+    }
+
+    pub fn is_meant_by(&self, place: &str) -> bool {
+        disk_label::variants(Path::new(&place_name(place))).contains(&PathBuf::from(&self.path))
     }
 
     /// Lets a new store begin in the folder, if that is `place`. Returns false if the node does not wait for it.
     pub fn accept_new_disk(&self, place: &str) -> Result<bool> {
-        if !disk_label::variants(Path::new(&place_name(place))).contains(&PathBuf::from(&self.path)) {
+        if !self.is_meant_by(place) {
             return Ok(false);
         }
         self.wrong_disk().map_or(Ok(()), |why| Err(Error::rejected(why)))?;
@@ -155,7 +204,7 @@ impl DataFolder {
         }
     }
 
-    /// Records the folder as soon as the node has a block.
+    /// Records the folder as soon as the node has a block, and the peer as soon as it has settled.
     pub async fn watch(&self, node: &EmbeddedNode) {
         loop {
             match self.note_if_used(node) {
@@ -169,24 +218,30 @@ impl DataFolder {
         }
     }
 
-    /// Returns whether the folder is recorded.
+    /// Returns whether all is recorded.
     pub fn note_if_used(&self, node: &EmbeddedNode) -> Result<bool> {
-        if !self.record.lock().has_run {
-            self.change(|record| record.has_run = true)?;
+        if self.has_only_index() && self.owner().as_ref() != Some(&self.peer_id) {
+            let file = Path::new(&self.path).join(OWNER_FILE);
+            write_atomically(&file, self.peer_id.as_bytes(), PRIVATE)
+                .map_err(|error| Error::internal(format!("write {}: {error}", file.display())))?;
+        }
+        if !self.is_settled() && node.store().has_all_disks() && self.peer_folder.join(MEMBER_FILE).exists() {
+            self.change(|record| record.settled_as.clone_from(&self.peer_id))?;
         }
         if node.usage().blocks == Some(0) {
             return Ok(false);
         }
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let is_separate = !real(Path::new(&self.path)).starts_with(real(&self.peer_folder));
-        let folder = UsedFolder { path: self.path.clone(), is_separate };
+        let mount_point = file_systems::mount_point_of(Path::new(&self.path));
+        let folder = UsedFolder { path: self.path.clone(), is_separate, mount_point };
         if !self.record.lock().used.contains(&folder) {
             self.change(|record| {
                 record.used.retain(|used| used.path != folder.path);
                 record.used.push(folder);
             })?;
         }
-        Ok(true)
+        Ok(self.is_settled())
     }
 
     fn change(&self, change: impl FnOnce(&mut Record)) -> Result<()> {
@@ -198,5 +253,36 @@ impl DataFolder {
         write_atomically(&self.file, &text, PRIVATE).map_err(|error| failed(&error))?;
         *record = changed;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ipfs_node::EmbeddedConfig;
+    use pinfold_common::machine::member::short_id;
+
+    use super::*;
+    use crate::layout::FixedKeys;
+
+    #[test]
+    fn a_peer_takes_over_disks_only_between_the_choice_of_its_cluster_and_its_settling() {
+        let root = tempfile::tempdir().unwrap();
+        let [own, gone, member] = [PeerId::random(), PeerId::random(), PeerId::random()];
+        let layout = Layout::new(root.path(), FixedKeys::default(), &EmbeddedConfig::new(root.path().join("ipfs")));
+        let folder = DataFolder::load(&layout, own.to_string(), root.path(), root.path());
+        let usable = || [own, gone, member].map(|peer| folder.predecessors().includes(&peer.to_string()));
+
+        let waiting = PlannedJoin { has_used_disk: true, ..PlannedJoin::default() };
+        waiting.save(root.path()).unwrap();
+        assert_eq!(usable(), [true, false, false]);
+
+        PlannedJoin { founds: true, ..waiting }.save(root.path()).unwrap();
+        assert_eq!(usable(), [true, true, true]);
+
+        StayingMembers { short_ids: vec![short_id(&member)] }.save(root.path()).unwrap();
+        assert_eq!(usable(), [true, true, false]);
+
+        folder.change(|record| record.settled_as = own.to_string()).unwrap();
+        assert_eq!(usable(), [true, false, false]);
     }
 }

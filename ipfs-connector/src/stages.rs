@@ -216,6 +216,7 @@ async fn with_node(
                 is_read_only,
                 disks,
                 owner: own.to_string(),
+                predecessors: surroundings.data_folder.as_ref().map_or(embedded.predecessors, DataFolder::predecessors),
                 ..embedded
             };
             let node = EmbeddedNode::open(embedded, vec![others.clone()]).await?;

@@ -9,11 +9,12 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{PRIVATE, read_small, write_atomically};
-use crate::{Error, Result};
+use crate::{Error, PeerId, Result};
 
 pub const MEMBER_FILE: &str = "member.json";
 pub const REMOVED_FILE: &str = "removed.json";
 pub const JOINING_FILE: &str = "joining.json";
+const STAYING_FILE: &str = "members-at-join.json";
 /// While this file exists in the peer's folder, the connector has not compared its pins with the cluster that the peer has
 /// joined or rejoined by invitation.
 pub const REJOINED_FILE: &str = "rejoined";
@@ -81,6 +82,36 @@ impl PlannedJoin {
 
     pub fn remove(folder: &Path) -> Result<()> {
         remove(folder, JOINING_FILE)
+    }
+
+    /// Whether nobody has said yet in which cluster the peer is to use its disk.
+    pub fn is_undecided(&self) -> bool {
+        self.has_used_disk && !self.founds && self.members.is_empty()
+    }
+}
+
+/// Content of `members-at-join.json`: the members that this peer does not replace, according to its invitation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StayingMembers {
+    pub short_ids: Vec<u32>,
+}
+
+/// The end of a peer ID. It keeps the invitation of a large cluster short.
+pub fn short_id(peer: &PeerId) -> u32 {
+    peer.to_bytes().last_chunk().copied().map_or(0, u32::from_be_bytes)
+}
+
+impl StayingMembers {
+    pub fn load(folder: &Path) -> Result<StayingMembers> {
+        load(folder, STAYING_FILE).map(Option::unwrap_or_default)
+    }
+
+    pub fn save(&self, folder: &Path) -> Result<()> {
+        save(folder, STAYING_FILE, self)
+    }
+
+    pub fn contains(&self, peer: &str) -> bool {
+        peer.parse().is_ok_and(|peer| self.short_ids.contains(&short_id(&peer)))
     }
 }
 

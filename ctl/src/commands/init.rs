@@ -250,7 +250,7 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
     let disks: Vec<PathBuf> = disks.iter().map(|disk| folder.join(disk)).collect();
     let index =
         setting(DATA_FOLDER).and_then(|index| index.as_str().map(PathBuf::from)).filter(|index| index.is_absolute());
-    data_folder::check_unowned(&Vec::from_iter(disks.iter().chain(&index).cloned()), invitation.as_ref())
+    data_folder::check_unowned(folder, &Vec::from_iter(disks.iter().chain(&index).cloned()), invitation.as_ref())
         .map_err(|error| Failure::local("reading --data", error))?;
 
     create_private_folder(folder).map_err(|error| Failure::local(format!("creating {}", folder.display()), error))?;

@@ -67,8 +67,7 @@ pub fn follow(folder: &Path, invitation: &Invitation) -> Result<()> {
     let can_switch = is_new && !planned.returns;
     if can_switch && let Err(error) = check_secret(&file, invitation) {
         output::note(format_args!("Warning: the invitation is not used: {error}"));
-        let planned = with_members(planned, invitation);
-        return if is_member(folder) { Ok(()) } else { planned.save_and_keep_content(folder) };
+        return if is_member(folder) { Ok(()) } else { save_plan(folder, invitation, planned) };
     }
 
     if is_member(folder) {
@@ -128,8 +127,7 @@ pub fn switch(file: &File, invitation: &Invitation, planned: PlannedJoin) -> Res
         }
     }
     // The plan comes first, so that the peer never lacks both a state and a cluster to join.
-    let planned = with_members(with_replacement(planned, invitation), invitation);
-    as_owner_of(folder, || planned.save_and_keep_content(folder))?;
+    as_owner_of(folder, || save_plan(folder, invitation, with_replacement(planned.clone(), invitation)))?;
     if planned.returns || is_member(folder) {
         run_state_command(folder, &["clean", "--force"], Stdio::inherit())?;
     }
@@ -157,8 +155,14 @@ pub fn check_secret(file: &File, invitation: &Invitation) -> Result<()> {
 }
 
 fn plan(folder: &Path, invitation: &Invitation, planned: PlannedJoin) -> Result<()> {
-    with_members(planned, invitation).save_and_keep_content(folder)?;
+    save_plan(folder, invitation, planned)?;
     remember(folder, invitation)
+}
+
+/// With a plan, the peer takes over used disks, so it must first know whose disks to leave alone.
+fn save_plan(folder: &Path, invitation: &Invitation, planned: PlannedJoin) -> Result<()> {
+    invitation.staying_members().save(folder)?;
+    with_members(planned, invitation).save_and_keep_content(folder)
 }
 
 fn with_members(mut planned: PlannedJoin, invitation: &Invitation) -> PlannedJoin {

@@ -1,5 +1,6 @@
 //! The service `Node` gives this peer's other services access to the IPFS node.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -116,8 +117,20 @@ impl Node for NodeService {
             return Ok(Response::new(NewDiskReply { was_absent: true, effect }));
         }
         let has_disks = layout.disks().iter().any(|disk| *disk != layout.index());
-        let effect =
-            if has_disks { format!("the peer rebuilds its index in {folder} from its disks") } else { String::new() };
+        let unmounted = data_folder.empty_mount_point().filter(|_| data_folder.is_meant_by(&folder));
+        let effect = match unmounted.as_deref().map(Path::display) {
+            Some(point) if has_disks => {
+                let advice = "mount the new disk there, or choose another folder with `ctl disks move-index --force`";
+                return Err(pinfold_common::Error::rejected(format!("{point} is not mounted; {advice}")).into());
+            }
+            None if has_disks => format!("the peer rebuilds its index in {folder} from its disks"),
+            // A peer with one disk may go on without it.
+            Some(point) => format!(
+                "the peer begins a new block store in {folder}, and refills it from the other peers\n\
+                 Warning: {point} is not mounted, so this fills the file system around it"
+            ),
+            None => String::new(),
+        };
         Ok(Response::new(NewDiskReply { was_absent: data_folder.accept_new_disk(&folder)?, effect }))
     }
 

@@ -15,14 +15,15 @@ use pinfold_common::size::size_text;
 use pinfold_common::{Error, Result, disk_label};
 use tokio::task::spawn_blocking;
 
-use super::{Layout, of_store};
+use super::{Layout, OWNER_FILE, of_store};
 
 /// A file in the new folder that names the old one, until that has been cleared.
 const MARK: &str = "moved-from";
 /// The file that tells this node's folder from that of another one.
 const IDENTITY: &str = "identity/identity.json";
 /// What moves besides the databases. The identity comes last, so it is deleted last.
-const OTHER_FILES: [&str; 5] = ["store.db.is-damaged", "unpinned.jsonl", "swarm.key", "network", "identity"];
+const OTHER_FILES: [&str; 6] =
+    [OWNER_FILE, "store.db.is-damaged", "unpinned.jsonl", "swarm.key", "network", "identity"];
 const DATABASES: [&str; 4] = ["store.", "index.", "damaged-", "unreadable-"];
 /// The free space that the new folder needs, besides twice the size of the index.
 const SPARE_BYTES: u64 = 64 * 1024 * 1024;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ipfs_blockstore::disks::Predecessors;
 use ipfs_network::NetworkConfig;
 use ipfs_network::routers::Routers;
 use multiaddr::Multiaddr;
@@ -23,6 +24,7 @@ pub struct EmbeddedConfig {
     pub disk_grace: Duration,
     /// The ID of the peer, for the labels of the disks.
     pub owner: String,
+    pub predecessors: Predecessors,
     /// Maximum total size of all blocks. `None` follows the size of the disk.
     pub storage_max_bytes: Option<u64>,
     /// Maximum size of the cache of what readers have fetched from outside of the cluster.
@@ -58,6 +60,7 @@ impl EmbeddedConfig {
             disks: Vec::new(),
             disk_grace: Duration::ZERO,
             owner: String::new(),
+            predecessors: Predecessors::nobody(),
             storage_max_bytes: None,
             cache_bytes: 0,
             routers: None,

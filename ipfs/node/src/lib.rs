@@ -145,6 +145,7 @@ impl EmbeddedNode {
             folder: config.folder.clone(),
             disks: config.disks.clone(),
             peer: config.owner.clone(),
+            predecessors: config.predecessors.clone(),
             grace: config.disk_grace,
             storage_max_bytes: config.storage_max_bytes,
             cache_bytes: config.cache_bytes,

@@ -19,6 +19,11 @@ pub fn mount_point_of(folder: &Path) -> PathBuf {
     real.ancestors().take_while(|folder| device_of(folder) == device).last().unwrap_or(&real).to_owned()
 }
 
+/// Whether a folder has been on a file system at this mount point, and is now on the one around it.
+pub fn is_unmounted(mount_point: &Path, folder: &Path) -> bool {
+    mount_point.parent().is_some_and(|parent| parent.starts_with(mount_point_of(folder)))
+}
+
 /// The subvolumes of Btrfs and the datasets of ZFS have device numbers of their own, but take space from one pool.
 fn pool_of(mounts: &str, folder: &Path) -> Option<String> {
     let parse = |line: &str| {

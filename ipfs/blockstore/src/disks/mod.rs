@@ -2,8 +2,11 @@
 //! once the disk has failed.
 
 pub(crate) mod choice;
-pub(crate) mod file_systems;
+pub mod file_systems;
+mod predecessors;
 pub mod trial;
+
+pub use predecessors::Predecessors;
 
 use std::fs::File;
 use std::io;

@@ -91,6 +91,7 @@ pub struct Options {
     pub disks: Vec<PathBuf>,
     /// The ID of the peer, for the labels of the disks.
     pub peer: String,
+    pub predecessors: crate::disks::Predecessors,
     /// How long the blocks of an absent disk are not fetched again.
     pub grace: Duration,
     /// Maximum total size of all blocks. `None` follows the size of the disk.

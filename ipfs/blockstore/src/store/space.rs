@@ -104,7 +104,8 @@ impl Shared {
             (disk, (share + bytes).saturating_sub(used))
         } else {
             let space = self.space_of(|_, status| status.takes_blocks());
-            bytes = bytes.saturating_sub(space.away_bytes);
+            // The sizes of the disks are some seconds old, so the garbage among those that are away may be gone.
+            bytes = bytes.saturating_sub(space.away_bytes).max(bytes.min(space.present_bytes));
             (Some(space.disk), bytes + space.allowed_bytes)
         };
         let max_bytes = self.options.storage_max_bytes.unwrap_or(share_bytes);

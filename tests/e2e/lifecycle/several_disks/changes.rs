@@ -3,7 +3,6 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
-use pinfold_common::security::invitation::Invitation;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_tests::content;
 use pinfold_tests::needs::are_met;
@@ -189,73 +188,6 @@ async fn a_service_that_hangs_in_a_disk_does_not_keep_the_others_from_stopping()
     let stopping = cluster.peer(0).service(ServiceKind::Connector).unwrap().stop_within(Duration::from_secs(1));
 
     tokio::time::timeout(Duration::from_secs(60), stopping).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_data_disk_in_the_place_of_the_index_is_left_alone_and_a_new_disk_is_named_by_its_mount_point() {
-    let (cluster, root) = (start(2, "1h").await, tempfile::tempdir().unwrap());
-    let [own, theirs, ssd, aside] = ["own", "theirs", "ssd", "aside"].map(|name| root.path().join(name));
-    let (peer, connector) = (&cluster.peer(1).folder, cluster.peer(1).service(ServiceKind::Connector).unwrap());
-    let index = ssd.join("pinfold");
-    std::fs::create_dir(&ssd).unwrap();
-    give_disks(peer, &[text(&own)]).await;
-    give_disks(&cluster.peer(0).folder, &[text(&theirs)]).await;
-    let cid = upload_to(&cluster, &[0, 1], 1).await;
-    ctl_prints(peer, &["disks", "move-index", text(&index)]).await;
-
-    for wrong in [&theirs, &own] {
-        connector.stop().await;
-        std::fs::remove_dir_all(&index).unwrap();
-        super::super::copy_folder(wrong, &aside);
-        std::fs::rename(&aside, &index).unwrap();
-        connector.resume().await;
-
-        until_state(peer, &own, "unknown").await;
-        assert!(ctl(peer, &["new-disk", text(&ssd)]).await.1.contains("has a data disk"));
-        assert!(!index.join("store.db").exists());
-    }
-
-    connector.stop().await;
-    std::fs::remove_dir_all(&index).unwrap();
-    connector.resume().await;
-    until_state(peer, &own, "unknown").await;
-    ctl_prints(peer, &["new-disk", text(&ssd)]).await;
-    until_state(peer, &own, "working").await;
-    until_copy(&cluster, 1, &cid, "pinned", "").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_disk_of_a_member_is_taken_neither_by_a_new_peer_nor_by_an_empty_one() {
-    let (cluster, root) = (start(3, "1s").await, tempfile::tempdir().unwrap());
-    let [theirs, new] = ["theirs", "new"].map(|name| root.path().join(name));
-    give_disks(&cluster.peer(1).folder, &[text(&theirs)]).await;
-    upload_to(&cluster, &[1], 1).await;
-    let invitation = invite(&cluster, &[]).await;
-    let init = ["init", "--ipfs=embedded", "--offline", "--join", &invitation, "--data", text(&theirs)];
-    let [empty, owner] = [2, 1].map(|peer| cluster.peer(peer).service(ServiceKind::Connector).unwrap());
-
-    assert!(ctl(&new, &init).await.1.contains("a running peer uses"));
-    owner.stop().await;
-    assert!(ctl(&new, &init).await.1.contains("--replace"));
-
-    // An invitation has no address of a member that is down.
-    cluster.peer(1).kill().await;
-    let is_listed = |text: &str| text.parse::<Invitation>().unwrap().members.len() == 3;
-    eventually("the silence of the owner", || async { !is_listed(&invite(&cluster, &[]).await) }).await;
-    let invitation = invite(&cluster, &[]).await;
-    let init = ["init", "--ipfs=embedded", "--offline", "--join", &invitation, "--data", text(&theirs)];
-    assert!(ctl(&new, &init).await.1.contains("--replace"));
-
-    let folder = cluster.peer(2).folder.join("ipfs");
-    empty.stop().await;
-    std::fs::remove_dir_all(&folder).unwrap();
-    std::fs::rename(&theirs, &folder).unwrap();
-    empty.resume().await;
-    eventually("the refusal", || async {
-        listed(&cluster.peer(2).folder).await.to_string().contains("has a data disk")
-    })
-    .await;
-    assert!(!folder.join("store.db").exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]

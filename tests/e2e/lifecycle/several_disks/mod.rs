@@ -2,6 +2,7 @@
 
 mod changes;
 mod failures;
+mod mix_ups;
 
 use std::path::{Path, PathBuf};
 

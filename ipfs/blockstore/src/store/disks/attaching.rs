@@ -26,9 +26,10 @@ impl Shared {
     /// Returns a function that says why this store must not use a disk with this label.
     pub(super) fn foreign_test(&self) -> impl Fn(&Label) -> Option<String> + Send + use<> {
         let (store, peer) = (self.disks.owner.lock().store, self.options.peer.clone());
+        let predecessors = self.options.predecessors.clone();
         move |label| {
-            let is_own = store == 0 || [0, store].contains(&label.store) || (label.peer == peer && !peer.is_empty());
-            (!is_own).then(|| format!("it belongs to the peer {}", label.peer))
+            let is_own = [0, store].contains(&label.store) || label.peer == peer;
+            (!is_own && !predecessors.includes(&label.peer)).then(|| format!("it belongs to the peer {}", label.peer))
         }
     }
 

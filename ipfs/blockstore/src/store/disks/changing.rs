@@ -57,13 +57,14 @@ impl Store {
             .collect();
         let (path, index) = (folder.to_owned(), self.shared.options.folder.clone());
         let earlier = disks.in_slot(folder).pop().map(|disk| disk.get(|status| status.saved.mount_point.clone()));
-        let labelling = spawn_blocking(move || match earlier.filter(|earlier| is_unmounted(earlier, &path)) {
-            Some(earlier) => Ok(Some(format!(
-                "{} is not mounted; mount the new disk there, or go on without one with `ctl disks rm`",
-                earlier.display()
-            ))),
-            None => label(&path, &index, &working, is_foreign),
-        });
+        let labelling =
+            spawn_blocking(move || match earlier.filter(|earlier| file_systems::is_unmounted(earlier, &path)) {
+                Some(earlier) => Ok(Some(format!(
+                    "{} is not mounted; mount the new disk there, or go on without one with `ctl disks rm`",
+                    earlier.display()
+                ))),
+                None => label(&path, &index, &working, is_foreign),
+            });
         let why = match timeout(FOLDER_DEADLINE, labelling).await {
             Ok(Ok(Ok(None))) => return Ok(()),
             Ok(Ok(Ok(Some(why)))) => why,
@@ -231,11 +232,6 @@ fn label(
     }
     create_private_folder(folder)?;
     Label::blank().write(folder).map(|()| None)
-}
-
-/// Whether a folder has been on a file system at this mount point, and is now on the one around it.
-fn is_unmounted(mount_point: &Path, folder: &Path) -> bool {
-    mount_point.parent().is_some_and(|parent| parent.starts_with(file_systems::mount_point_of(folder)))
 }
 
 /// Deletes what is left on a disk, unless it still has blocks.

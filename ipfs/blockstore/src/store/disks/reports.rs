@@ -52,6 +52,8 @@ pub struct Space {
     pub allowed_bytes: u64,
     /// The size of the blocks on disks that do not count.
     pub away_bytes: u64,
+    /// The same for the disks that take blocks.
+    pub present_bytes: u64,
 }
 
 impl Shared {
@@ -103,6 +105,7 @@ impl Shared {
             disk: Disk { free_bytes: free_bytes.saturating_sub(moving_bytes), size_bytes, inodes: None },
             allowed_bytes: systems.values().map(allowed).sum::<u64>().saturating_sub(moving_bytes),
             away_bytes,
+            present_bytes: systems.values().map(|(_, used_bytes)| used_bytes).sum(),
         }
     }
 }
@@ -111,6 +114,11 @@ impl Store {
     /// Whether the index and the blocks are in one folder, and there is no other disk.
     pub fn is_plain(&self) -> bool {
         self.shared.disks.plain().is_some()
+    }
+
+    /// Whether each configured folder has a disk that works.
+    pub fn has_all_disks(&self) -> bool {
+        self.has_working_disk() && self.shared.disks.slots.lock().values().all(Option::is_none)
     }
 
     /// Whether any disk can take new blocks.

@@ -144,6 +144,21 @@ async fn the_wait_for_a_disk_does_not_begin_again_at_a_restart() {
 }
 
 #[tokio::test]
+async fn the_usage_keeps_the_working_disk_when_garbage_of_an_absent_one_goes() {
+    let machine = Machine::new(2);
+    let store = machine.open().await;
+    let [lost, _] = one_on_each(&machine, &store).await;
+    machine.pull(0);
+    notice(&store).await;
+    store.disk_reports().await.unwrap();
+
+    unpin_each(&store, &lost[..1]).await;
+    collect(&store, Cutoff::Age(0)).await;
+
+    assert!(store.usage().bytes > 2 * LARGE as u64, "{:?}", store.usage());
+}
+
+#[tokio::test]
 async fn an_upload_whose_disk_is_pulled_goes_on_but_is_not_whole() {
     let machine = Machine::new(2);
     let store = machine.open().await;
@@ -272,7 +287,11 @@ async fn a_lost_index_or_label_costs_no_block() {
     store.close().await;
 
     fs::remove_dir_all(machine.root.path().join("index")).unwrap();
-    let store = Store::open(Options { peer: "heir".to_owned(), ..machine.options() }).await.unwrap();
+    let stranger = Store::open(Options { peer: "stranger".to_owned(), ..machine.options() }).await.unwrap();
+    assert!(!stranger.has_working_disk());
+    stranger.close().await;
+    let predecessors = Predecessors::new(|peer| peer == "own");
+    let store = Store::open(Options { peer: "heir".to_owned(), predecessors, ..machine.options() }).await.unwrap();
     adopt(&store).await;
     assert_eq!((count_intact(&store, &blocks).await, collect(&store, Cutoff::Age(0)).await), (blocks.len(), 0));
     assert!(store.get_run(&[*blocks[0].cid()], Reader::Stranger).await.unwrap()[0].is_none());

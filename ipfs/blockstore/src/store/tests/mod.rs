@@ -28,6 +28,7 @@ use pinfold_base::{Cid, PinMode};
 use tempfile::TempDir;
 
 use super::{Cutoff, Hold, Lane, OpenHold, Options, Rescued, Stage, Store, homes};
+use crate::disks::Predecessors;
 use crate::files::BlockFiles;
 use crate::key::{Key, function_number};
 use crate::packs::record::header_bytes;
@@ -42,6 +43,7 @@ fn options(folder: &Path) -> Options {
         folder: folder.to_owned(),
         disks: Vec::new(),
         peer: "own".to_owned(),
+        predecessors: Predecessors::nobody(),
         grace: Duration::from_secs(600),
         storage_max_bytes: Some(1 << 30),
         cache_bytes: 0,
