@@ -46,10 +46,10 @@ pub async fn run(table: &mut Table<'_>, folder: &Path) -> Result<(), BenchError>
     let (name, work) = ("disk.seeks".to_owned(), "hard disk: upload of 4 KiB".to_owned());
     let row = Row { name, work, beside: "the goal", unit: Unit::Cost("seeks"), goal: 1.0 };
     table.add(row, vec![seeks_of_small_uploads(&disk).await?], vec![SEEKS_GOAL]);
-    Ok(())
+    super::two_disks::run(table, folder).await
 }
 
-async fn start(folder: &Path, peers: u16) -> Result<Pair, BenchError> {
+pub async fn start(folder: &Path, peers: u16) -> Result<Pair, BenchError> {
     let cluster = Pair(start_with(folder.to_owned(), peers, Vec::new()).await?);
     // A peer does some work after its start.
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
@@ -65,7 +65,7 @@ async fn restart(peer: Pair, disk: &HardDisk, folder: &Path) -> Result<Pair, Ben
     start(folder, 1).await
 }
 
-async fn upload(cluster: &Pair, path: &Path) -> Result<String, BenchError> {
+pub async fn upload(cluster: &Pair, path: &Path) -> Result<String, BenchError> {
     let first = cluster.0.peers[0].peer_id.to_string();
     let add =
         ["add", "-Q", "--wait", "--cid-version=1", "--replication=1", "--allocations", &first, &path.to_string_lossy()];

@@ -9,6 +9,7 @@ mod pins;
 mod process;
 mod table;
 mod transfers;
+mod two_disks;
 mod uploads;
 
 use std::path::Path;
