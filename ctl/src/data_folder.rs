@@ -78,18 +78,18 @@ pub fn check_disks<'a>(disks: &'a [PathBuf], index: Option<&PathBuf>) -> Result<
     Ok(with_index)
 }
 
-/// Refuses a disk that another peer still needs.
+/// Refuses a disk that another peer still needs. The peer itself checks that again, against the present members.
 pub fn check_unowned(peer_folder: &Path, disks: &[PathBuf], invitation: Option<&Invitation>) -> Result<()> {
-    let members = invitation.map(Invitation::staying_members).unwrap_or_default();
+    let stays =
+        |peer: &str| invitation.zip(peer.parse().ok()).is_some_and(|(cluster, id)| cluster.has_staying_member(&id));
     let own = Identity::load(peer_folder).map(|identity| identity.peer_id.to_string()).unwrap_or_default();
-    let has_index = disks.iter().any(|disk| has_index(disk));
     for disk in disks {
         let Some(label) = Label::read(disk).ok().flatten() else { continue };
         if is_locked(disk) {
             return Err(Error::invalid(format!("a running peer uses {}; choose another disk", disk.display())));
         }
         // With its index, the new peer knows the pins of the disk, and keeps them.
-        if has_store(disk) && !has_index && label.peer != own && members.contains(&label.peer) {
+        if has_store(disk) && !has_index(disk) && label.peer != own && stays(&label.peer) {
             return Err(Error::invalid(format!(
                 "{} has content of the member {peer}; to take its place, join with the invitation of `ctl peers invite \
                  --replace {peer}`",

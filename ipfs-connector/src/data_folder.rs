@@ -10,8 +10,9 @@ use ipfs_node::disks::{Predecessors, file_systems};
 use parking_lot::Mutex;
 use pinfold_common::disk_label::{self, Label};
 use pinfold_common::files::{PRIVATE, create_private_folder, read_small, write_atomically};
-use pinfold_common::machine::member::{MEMBER_FILE, PlannedJoin, StayingMembers};
+use pinfold_common::machine::member::{Member, PlannedJoin, Predecessor};
 use pinfold_common::model::content_backups::{new_disk_command, place_name};
+use pinfold_common::model::peerset::PeersHandle;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, PeerId, Result};
 use serde::{Deserialize, Serialize};
@@ -31,7 +32,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 #[serde(default)]
 struct Record {
     used: Vec<UsedFolder>,
-    /// The ID of this peer, once it has been a member with all its disks. It takes over no further ones then.
+    /// The ID of this peer, once it has been a member with all its disks. It then takes over only its predecessor's.
     settled_as: String,
     /// The Unix time at which a new store last took the place of one with blocks; 0: never.
     emptied_seconds: i64,
@@ -52,19 +53,27 @@ pub struct DataFolder {
     path: String,
     layout: Layout,
     peer_id: String,
+    peers: PeersHandle,
     peer_folder: PathBuf,
     file: PathBuf,
     record: Arc<Mutex<Record>>,
 }
 
 impl DataFolder {
-    pub fn load(layout: &Layout, peer_id: String, peer_folder: &Path, connector_folder: &Path) -> DataFolder {
+    pub fn load(
+        layout: &Layout,
+        peer_id: String,
+        peers: PeersHandle,
+        peer_folder: &Path,
+        connector_folder: &Path,
+    ) -> DataFolder {
         let file = connector_folder.join(FILE);
         let record = std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         DataFolder {
             path: place_name(&layout.index().to_string_lossy()),
             layout: layout.clone(),
             peer_id,
+            peers,
             peer_folder: peer_folder.to_owned(),
             file,
             record: Arc::new(Mutex::new(record.unwrap_or_default())),
@@ -126,16 +135,32 @@ impl DataFolder {
         PlannedJoin::load(&self.peer_folder).map_or(true, |plan| plan.is_some_and(|plan| plan.is_undecided()))
     }
 
-    /// A new peer takes over the disks of an earlier one, once it knows that this is no member that stays.
+    /// Whether a peer is a member of this peer's cluster. `None` while this peer is none itself.
+    fn is_member(&self, peer: &str) -> Option<bool> {
+        let peerset = &self.peers.current().peerset;
+        let has = |peer: &str| peer.parse().is_ok_and(|peer| peerset.get(&peer).is_some());
+        let cluster_id = Member::load(&self.peer_folder).ok()??.cluster_id;
+        (cluster_id == peerset.cluster_id && has(&self.peer_id)).then(|| has(peer))
+    }
+
+    /// The cluster admits a replacement only if it has the content, so that uses the disks of its predecessor before.
     fn may_use_disks_of(&self, peer: &str) -> bool {
-        let has_left = || StayingMembers::load(&self.peer_folder).is_ok_and(|members| !members.contains(peer));
-        peer == self.peer_id || (!self.is_settled() && !self.is_undecided() && has_left())
+        if peer == self.peer_id {
+            return true;
+        }
+        let predecessor = Predecessor::load(&self.peer_folder).ok().flatten().map(|old| old.peer_id);
+        let is_predecessor = peer.parse::<PeerId>().is_ok_and(|peer| predecessor == Some(peer.to_bytes()));
+        match self.is_member(peer) {
+            None => is_predecessor || predecessor.is_some_and(|id| id.is_empty()),
+            Some(true) => false,
+            Some(false) => is_predecessor || !self.is_settled(),
+        }
     }
 
     /// A node would take the blocks of a wrongly mounted disk for its own garbage, or a wrong index for its own.
     fn wrong_disk(&self) -> Option<String> {
         let folder = Path::new(&self.path);
-        let advice = "mount the right disk, or give that disk to the replacement of its peer";
+        let advice = "mount the right disk, or replace or remove that peer";
         if self.has_only_index()
             && let Some(owner) = self.owner().filter(|owner| !self.may_use_disks_of(owner))
         {
@@ -220,12 +245,14 @@ impl DataFolder {
 
     /// Returns whether all is recorded.
     pub fn note_if_used(&self, node: &EmbeddedNode) -> Result<bool> {
-        if self.has_only_index() && self.owner().as_ref() != Some(&self.peer_id) {
+        // A replacement that never joins must leave the index to its owner.
+        let has_joined = || self.is_member(&self.peer_id).is_some();
+        if self.has_only_index() && self.owner().is_none_or(|owner| owner != self.peer_id && has_joined()) {
             let file = Path::new(&self.path).join(OWNER_FILE);
             write_atomically(&file, self.peer_id.as_bytes(), PRIVATE)
                 .map_err(|error| Error::internal(format!("write {}: {error}", file.display())))?;
         }
-        if !self.is_settled() && node.store().has_all_disks() && self.peer_folder.join(MEMBER_FILE).exists() {
+        if !self.is_settled() && node.store().has_all_disks() && has_joined() {
             self.change(|record| record.settled_as.clone_from(&self.peer_id))?;
         }
         if node.usage().blocks == Some(0) {
@@ -259,30 +286,34 @@ impl DataFolder {
 #[cfg(test)]
 mod tests {
     use ipfs_node::EmbeddedConfig;
-    use pinfold_common::machine::member::short_id;
+    use pinfold_common::model::peerset::{PeerInfo, PeerSet, View};
+    use pinfold_proto::types::{Peer, peer};
 
     use super::*;
     use crate::layout::FixedKeys;
 
     #[test]
-    fn a_peer_takes_over_disks_only_between_the_choice_of_its_cluster_and_its_settling() {
+    fn a_peer_takes_over_the_disks_of_its_predecessor_and_at_first_those_of_any_peer_that_has_gone() {
         let root = tempfile::tempdir().unwrap();
-        let [own, gone, member] = [PeerId::random(), PeerId::random(), PeerId::random()];
+        let [own, replaced, gone, member] = [(); 4].map(|()| PeerId::random());
         let layout = Layout::new(root.path(), FixedKeys::default(), &EmbeddedConfig::new(root.path().join("ipfs")));
-        let folder = DataFolder::load(&layout, own.to_string(), root.path(), root.path());
-        let usable = || [own, gone, member].map(|peer| folder.predecessors().includes(&peer.to_string()));
+        let info = |peer: PeerId| {
+            let peer = Peer { peer_id: peer.to_bytes(), state: peer::State::Healthy.into(), ..Peer::default() };
+            PeerInfo::try_from(peer).unwrap()
+        };
+        let peerset = PeerSet { cluster_id: vec![1], peers: vec![info(own), info(member)], ..PeerSet::default() };
+        let peers = PeersHandle::fixed(View { peerset, ..View::default() });
+        let folder = DataFolder::load(&layout, own.to_string(), peers, root.path(), root.path());
+        let usable = || [own, replaced, gone, member].map(|peer| folder.predecessors().includes(&peer.to_string()));
+        assert_eq!(usable(), [true, false, false, false]);
 
-        let waiting = PlannedJoin { has_used_disk: true, ..PlannedJoin::default() };
-        waiting.save(root.path()).unwrap();
-        assert_eq!(usable(), [true, false, false]);
+        Predecessor { peer_id: replaced.to_bytes() }.save(root.path()).unwrap();
+        assert_eq!(usable(), [true, true, false, false]);
 
-        PlannedJoin { founds: true, ..waiting }.save(root.path()).unwrap();
-        assert_eq!(usable(), [true, true, true]);
-
-        StayingMembers { short_ids: vec![short_id(&member)] }.save(root.path()).unwrap();
-        assert_eq!(usable(), [true, true, false]);
+        Member { cluster_id: vec![1], ..Member::default() }.save(root.path()).unwrap();
+        assert_eq!(usable(), [true, true, true, false]);
 
         folder.change(|record| record.settled_as = own.to_string()).unwrap();
-        assert_eq!(usable(), [true, false, false]);
+        assert_eq!(usable(), [true, true, false, false]);
     }
 }

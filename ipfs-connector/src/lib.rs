@@ -115,8 +115,9 @@ pub async fn run(mut config: Config, listeners: Listeners, shutdown: Shutdown) -
     let mut has_moved = false;
     let ran = loop {
         let store_folder = config.backend.store_folder();
-        let data_folder =
-            layout.as_ref().map(|layout| DataFolder::load(layout, own.to_string(), &config.folder, &folder));
+        let data_folder = layout
+            .as_ref()
+            .map(|layout| DataFolder::load(layout, own.to_string(), peers.clone(), &config.folder, &folder));
         if let Some(data_folder) = data_folder.as_ref().filter(|_| has_moved) {
             // A folder that has had the index before is empty if that is to be rebuilt.
             data_folder.accept_new_disk(data_folder.path())?;

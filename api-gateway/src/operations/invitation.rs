@@ -7,9 +7,9 @@ use multiaddr::Multiaddr;
 use pinfold_common::address::{is_loopback, multiaddr_of, peer_of};
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::machine::interfaces;
-use pinfold_common::machine::member::short_id;
 use pinfold_common::model::peerset::{PeerInfo, PeerSet, PeerState};
 use pinfold_common::rpc::channel::call;
+use pinfold_common::security::invitation::short_id;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::types::{InvitationsCall, InvitationsReply};
@@ -109,6 +109,7 @@ impl Operations {
             zone: self.zones(user).await?.remove(&request.replace).unwrap_or_default(),
             witness: old.witness,
             force: request.force,
+            peer_id: request.replace.clone(),
         };
         Ok((replacement, coming_secret))
     }

@@ -9,12 +9,12 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{PRIVATE, read_small, write_atomically};
-use crate::{Error, PeerId, Result};
+use crate::{Error, Result};
 
 pub const MEMBER_FILE: &str = "member.json";
 pub const REMOVED_FILE: &str = "removed.json";
 pub const JOINING_FILE: &str = "joining.json";
-const STAYING_FILE: &str = "members-at-join.json";
+pub const PREDECESSOR_FILE: &str = "predecessor.json";
 /// While this file exists in the peer's folder, the connector has not compared its pins with the cluster that the peer has
 /// joined or rejoined by invitation.
 pub const REJOINED_FILE: &str = "rejoined";
@@ -90,28 +90,21 @@ impl PlannedJoin {
     }
 }
 
-/// Content of `members-at-join.json`: the members that this peer does not replace, according to its invitation.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StayingMembers {
-    pub short_ids: Vec<u32>,
+/// Content of `predecessor.json`: the peer that this one replaces, and whose disks it may therefore use.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// Empty if the invitation does not name it.
+    #[serde(with = "hex")]
+    pub peer_id: Vec<u8>,
 }
 
-/// The end of a peer ID. It keeps the invitation of a large cluster short.
-pub fn short_id(peer: &PeerId) -> u32 {
-    peer.to_bytes().last_chunk().copied().map_or(0, u32::from_be_bytes)
-}
-
-impl StayingMembers {
-    pub fn load(folder: &Path) -> Result<StayingMembers> {
-        load(folder, STAYING_FILE).map(Option::unwrap_or_default)
+impl Predecessor {
+    pub fn load(folder: &Path) -> Result<Option<Predecessor>> {
+        load(folder, PREDECESSOR_FILE)
     }
 
     pub fn save(&self, folder: &Path) -> Result<()> {
-        save(folder, STAYING_FILE, self)
-    }
-
-    pub fn contains(&self, peer: &str) -> bool {
-        peer.parse().is_ok_and(|peer| self.short_ids.contains(&short_id(&peer)))
+        save(folder, PREDECESSOR_FILE, self)
     }
 }
 

@@ -12,9 +12,8 @@ use pinfold_proto::types::{self, KeyValue};
 use prost::Message as _;
 use ring::digest::{SHA256, digest};
 
-use crate::machine::member::{StayingMembers, short_id};
 use crate::security::secret::ClusterSecret;
-use crate::{Error, Result, address};
+use crate::{Error, PeerId, Result, address};
 
 /// Environment variable with the invitation of a new peer.
 pub const INVITATION_VARIABLE: &str = "PINFOLD_INVITATION";
@@ -34,11 +33,16 @@ pub struct Invitation {
     pub other_members: Vec<u32>,
 }
 
+/// The end of a peer ID. It keeps the invitation of a large cluster short.
+pub fn short_id(peer: &PeerId) -> u32 {
+    peer.to_bytes().last_chunk().copied().map_or(0, u32::from_be_bytes)
+}
+
 impl Invitation {
-    /// The members that the new peer does not replace.
-    pub fn staying_members(&self) -> StayingMembers {
-        let listed = self.members.iter().filter_map(address::peer_of).map(|peer| short_id(&peer));
-        StayingMembers { short_ids: listed.chain(self.other_members.iter().copied()).collect() }
+    /// Whether this peer is a member that the new one does not replace.
+    pub fn has_staying_member(&self, peer: &PeerId) -> bool {
+        let is_listed = self.members.iter().any(|member| address::peer_of(member) == Some(*peer));
+        is_listed || self.other_members.contains(&short_id(peer))
     }
 }
 

@@ -7,7 +7,7 @@ use pinfold_common::address::peer_of;
 use pinfold_common::config::{self, Args, File, Origin, Overrides, shared_setting};
 use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::machine::installation;
-use pinfold_common::machine::member::{self, MEMBER_FILE, PlannedJoin};
+use pinfold_common::machine::member::{self, MEMBER_FILE, PREDECESSOR_FILE, PlannedJoin, Predecessor};
 use pinfold_common::machine::owner::as_owner_of;
 use pinfold_common::model::zone;
 use pinfold_common::security::identity::Identity;
@@ -159,9 +159,12 @@ fn plan(folder: &Path, invitation: &Invitation, planned: PlannedJoin) -> Result<
     remember(folder, invitation)
 }
 
-/// With a plan, the peer takes over used disks, so it must first know whose disks to leave alone.
 fn save_plan(folder: &Path, invitation: &Invitation, planned: PlannedJoin) -> Result<()> {
-    invitation.staying_members().save(folder)?;
+    match invitation.replacement.as_ref().filter(|old| old.node_id == planned.replaces) {
+        Some(old) => Predecessor { peer_id: old.peer_id.clone() }.save(folder)?,
+        None if planned.replaces == 0 => member::remove(folder, PREDECESSOR_FILE)?,
+        None => {}
+    }
     with_members(planned, invitation).save_and_keep_content(folder)
 }
 

@@ -83,7 +83,10 @@ async fn a_new_peer_leaves_a_disk_of_a_member_alone_that_it_gets_after_its_invit
     give_disks(&cluster.peer(1).folder, &[text(&theirs)]).await;
     upload_to(&cluster, &[1], 1).await;
     cluster.peer(1).service(ServiceKind::Connector).unwrap().stop().await;
-    let invitation = invite(&cluster, &[]).await;
+    // As if it were older than the owner of the disk.
+    let mut invitation: Invitation = invite(&cluster, &[]).await.parse().unwrap();
+    invitation.members.truncate(1);
+    let invitation = invitation.to_string();
 
     let invited = Machine::init(&["--join", &invitation, "--data", text(&own)]).await;
     let disks = format!("{},{}", own.display(), theirs.display());
@@ -160,4 +163,29 @@ async fn an_empty_mount_point_gets_no_new_index_and_the_only_data_disk_is_warned
 
         assert!(answer.contains("is not mounted") && (code != 0) == is_for_index, "{answer}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_takes_a_disk_that_is_mounted_after_its_join() {
+    let (cluster, root) = (start(3, "1h").await, tempfile::tempdir().unwrap());
+    let [old, first, second, aside] = ["old", "first", "second", "aside"].map(|name| root.path().join(name));
+    give_disks(&cluster.peer(2).folder, &[text(&old)]).await;
+    upload_to(&cluster, &[0, 2], 1).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+    let new = Machine::init(&["--join", &invitation, "--data", text(&first), "--data", text(&second)]).await;
+    let _running = new.start();
+    eventually("the refill", || async { stored::is_on_disk(&first, 1) || stored::is_on_disk(&second, 1) }).await;
+
+    let unused = if stored::is_on_disk(&first, 1) { &second } else { &first };
+    std::fs::rename(unused, aside).unwrap();
+    std::fs::rename(&old, unused).unwrap();
+
+    eventually("two working disks", || async {
+        let disks = listed(&new.folder).await["disks"].as_array().cloned().unwrap_or_default();
+        let is_taken = Label::read(unused).unwrap().unwrap().peer == new.id();
+        is_taken && disks.len() == 2 && disks.iter().all(|disk| disk["state"] == "working")
+    })
+    .await;
 }

@@ -55,6 +55,10 @@ impl Shared {
                 status.saved.slot.clone_from(&folder);
                 status.saved.mount_point.clone_from(&before.saved.mount_point);
             });
+            // An empty mount point may have been taken for a disk, before the real one was mounted there.
+            if folder == slot && self.count_used_bytes().await.is_ok() && other.get(|status| status.used_bytes == 0) {
+                other.change(|status| status.saved.leaving = Leaving::InAnyCase);
+            }
             self.set_failure(other, Some(Failure { folder, fault: Fault::Vanished, cause: String::new() })).await;
         }
         disk.change(|status| {
@@ -179,9 +183,12 @@ impl Shared {
         let folder = disk.folder();
         let found = Label::read(&folder)?;
         let owner = self.disks.owner.lock().clone();
-        let known_cluster = found.as_ref().map(|label| label.cluster.clone()).filter(|_| owner.cluster.is_empty());
-        let cluster = known_cluster.unwrap_or(owner.cluster);
-        let label = Label { disk: disk.id, store: owner.store, peer: self.options.peer.clone(), cluster };
+        // Until this peer is in a cluster, the disk stays that of the earlier one.
+        let (peer, cluster) = match found.clone().filter(|label| owner.cluster.is_empty() && !label.peer.is_empty()) {
+            Some(label) => (label.peer, label.cluster),
+            None => (self.options.peer.clone(), owner.cluster),
+        };
+        let label = Label { disk: disk.id, store: owner.store, peer, cluster };
         if found.as_ref() == Some(&label) { Ok(()) } else { label.write(&folder) }
     }
 

@@ -295,7 +295,10 @@ async fn a_lost_index_or_label_costs_no_block() {
     adopt(&store).await;
     assert_eq!((count_intact(&store, &blocks).await, collect(&store, Cutoff::Age(0)).await), (blocks.len(), 0));
     assert!(store.get_run(&[*blocks[0].cid()], Reader::Stranger).await.unwrap()[0].is_none());
-    assert_eq!(Label::read(&machine.disks[0]).unwrap().unwrap().peer, "heir");
+    let owner = || Label::read(&machine.disks[0]).unwrap().unwrap().peer;
+    assert_eq!(owner(), "own", "the heir may never join");
+    store.set_cluster("cluster").await;
+    assert_eq!(owner(), "heir");
 }
 
 #[tokio::test]
