@@ -587,3 +587,13 @@ async fn a_pin_does_not_finish_over_damage_that_was_found_meanwhile() {
     pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
     assert_eq!(count_here(&node, &blocks).await, blocks.len());
 }
+
+#[tokio::test]
+async fn a_closed_node_frees_its_folder_although_a_clone_is_left() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = || EmbeddedConfig::new(folder.path().join("ipfs"));
+    let closed = EmbeddedNode::open(config(), Vec::new()).await.unwrap();
+    closed.close().await;
+
+    assert!(EmbeddedNode::open(config(), Vec::new()).await.is_ok());
+}

@@ -127,7 +127,7 @@ struct Inner {
     /// Whether the store had to be converted when it was opened.
     is_converted: bool,
     /// Prevents other processes from using the folder.
-    _lock: Option<File>,
+    lock: Mutex<Option<File>>,
 }
 
 impl EmbeddedNode {
@@ -202,7 +202,7 @@ impl EmbeddedNode {
             evacuating: Worker::in_steps("evacuation", "block"),
             scrubbing: Worker::in_steps("scrub", "block").startable(),
             scrub_due_at: Arc::default(),
-            _lock: lock,
+            lock: Mutex::new(lock),
         });
         start_upkeep(&inner, store);
         Ok(EmbeddedNode(inner))
@@ -231,6 +231,8 @@ impl EmbeddedNode {
             network.close().await;
         }
         self.0.store.close().await;
+        // A clone may outlive this call, and must not keep the next node from the folder.
+        drop(self.0.lock.lock().take());
     }
 }
 
