@@ -7,6 +7,7 @@ mod blocks;
 mod clock;
 mod customers;
 mod damaged_backup;
+mod disks;
 mod failures;
 mod lines;
 mod machines;
@@ -47,6 +48,7 @@ pub enum Event {
     SlowLine,
     InterruptedUpload,
     AbsentMount,
+    SeveralDisks,
     Replacement,
     Visitors,
     FullStorage,
@@ -91,6 +93,7 @@ impl Event {
             Event::InterruptedUpload => "an upload is interrupted and continued",
             Event::ClockJump => "the clock of a peer jumps",
             Event::AbsentMount => "the data disk of a peer is not mounted",
+            Event::SeveralDisks => "a second disk is added, pulled, lost and removed",
             Event::DamagedBackup => "a backup is damaged and repaired",
             Event::Visitors => "stock Kubo nodes pin and fetch",
         }
@@ -125,6 +128,7 @@ impl Event {
             | Event::InterruptedUpload
             | Event::ClockJump
             | Event::AbsentMount
+            | Event::SeveralDisks
             | Event::DamagedBackup
             | Event::ContentRestore
             | Event::Restore => None,
@@ -161,6 +165,7 @@ impl Event {
             Event::InterruptedUpload => customers::interrupt_upload(world).await,
             Event::ClockJump => clock::jump(world).await,
             Event::AbsentMount => failures::unmount(world).await,
+            Event::SeveralDisks => disks::come_and_go(world).await,
             Event::DamagedBackup => damaged_backup::damage_and_repair(world).await,
         }
     }
