@@ -113,7 +113,8 @@ impl Network {
     pub async fn run(&self, content: Arc<dyn Content>) {
         let Inner { config, bitswap, announcer, presence, budget, streams, .. } = &*self.0;
         let Some(mut streams) = streams.lock().take() else { return };
-        bitswap.server.get_or_init(|| Server::new(config.mode, content.clone(), announcer.clone(), budget.clone()));
+        let server = Arc::new(Server::new(config.mode, content.clone(), announcer.clone(), budget.clone()));
+        bitswap.server.get_or_init(|| Arc::downgrade(&server));
         // This is a task of its own, so that listing and announcing never delay a stream.
         let inner = self.0.clone();
         self.0.swarm.spawn(async move {

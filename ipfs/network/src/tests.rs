@@ -166,6 +166,21 @@ async fn thousands_of_blocks_and_the_largest_ones_come_from_an_origin() {
 }
 
 #[tokio::test]
+async fn a_closed_network_lets_go_of_its_content() {
+    let blocks = [block(1, 2000)];
+    let (origin, node) = (Node::start(Mode::Public, &blocks).await, Node::start(Mode::Fetch, &[]).await);
+    node.network.set_origins(blocks[0].cid(), &origin.address());
+    assert!(node.gets(&blocks[0], &blocks[0]).await);
+
+    // The content of a peer refers to its network, so the network outlives it.
+    let (network, content) = (origin.network.clone(), Arc::downgrade(&origin.content));
+    drop(origin);
+    network.close().await;
+
+    Wait::new("the content is dropped").until(|| async { progress(content.strong_count()) == 0 }).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_large_dag_comes_from_several_nodes_and_survives_the_loss_of_one() {
     let blocks: Vec<Verified> = (0..400).map(|number| block(number, 64 * 1024)).collect();
     let node = Node::start(Mode::Fetch, &[]).await;

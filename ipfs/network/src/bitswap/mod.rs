@@ -15,7 +15,7 @@ mod serve;
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use ipfs_unixfs::codec;
 use multihash::Multihash;
@@ -49,8 +49,8 @@ pub(crate) struct Bitswap {
     links: Mutex<HashMap<PeerId, Arc<Link>>>,
     inbox: Inbox,
     leaving: MemoryLimit,
-    /// Set before the first stream is handed to `receive`.
-    pub server: OnceLock<Server>,
+    /// Set before the first stream is handed to `receive`. Weak, because the server's content refers to the network.
+    pub server: OnceLock<Weak<Server>>,
     pub readers: Readers,
 }
 
@@ -118,7 +118,7 @@ impl Bitswap {
         let outbox = || Outbox::new(self.swarm.clone(), peer, link.leaving.clone());
         let serving = async {
             link.ledger.changed().await;
-            if let Some(server) = self.server.get() {
+            if let Some(server) = self.server.get().and_then(Weak::upgrade) {
                 server.serve(peer, &link.ledger, outbox(), &link.leaving, &self.readers).await;
             }
         };
