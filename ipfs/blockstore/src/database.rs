@@ -162,10 +162,12 @@ impl Database {
 
     /// Stops the process, whose next start builds a new index.
     pub fn report_damage(&self, what: &str) -> StoreError {
-        let message = format!("{what}; ipfs/{FILE} is damaged, and is rebuilt when the connector starts again");
-        if let Err(error) = File::create(self.folder.join(IS_DAMAGED)) {
-            tracing::error!(%error, "cannot mark the index of the embedded node as damaged");
-        }
+        let message = match File::create(self.folder.join(IS_DAMAGED)) {
+            Ok(_) => format!("{what}; ipfs/{FILE} is damaged, and is rebuilt when the connector starts again"),
+            Err(error) => {
+                format!("{what}; check the disk of {}, which takes no writes: {error}", self.folder.display())
+            }
+        };
         self.shutdown.fail(pinfold_base::Error::internal(message.clone()));
         StoreError::Closed(message)
     }
@@ -218,6 +220,10 @@ impl Database {
 
     pub fn file_bytes(&self) -> u64 {
         self.folder.join(FILE).metadata().map_or(0, |file| file.len())
+    }
+
+    pub fn wal_bytes(&self) -> u64 {
+        self.folder.join(format!("{FILE}-wal")).metadata().map_or(0, |file| file.len())
     }
 
     pub async fn close(&self) {

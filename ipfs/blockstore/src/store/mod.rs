@@ -221,9 +221,9 @@ impl Store {
         Ok(false)
     }
 
-    /// The size of the index.
+    /// The size of the index with its WAL.
     pub fn index_bytes(&self) -> u64 {
-        self.shared.database.file_bytes()
+        self.shared.database.file_bytes() + self.shared.database.wal_bytes()
     }
 
     /// A folder for temporary files.

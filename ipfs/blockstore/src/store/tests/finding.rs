@@ -99,3 +99,24 @@ async fn a_new_id_that_is_in_use_shows_a_damaged_index() {
     let insert = sqlx::query("INSERT INTO blocks (id, hash) VALUES (1, x'01')");
     assert!(crate::database::is_damage(&insert.execute(&store.shared.database.writer).await.unwrap_err()));
 }
+
+#[tokio::test]
+async fn no_rebuild_is_announced_on_a_disk_that_cannot_record_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    std::fs::remove_dir_all(folder.path()).unwrap();
+
+    let message = store.shared.database.report_damage("disk I/O error").to_string();
+    assert!(message.contains("check the disk") && !message.contains("rebuilt"), "{message}");
+}
+
+#[tokio::test]
+async fn the_size_of_the_index_includes_its_wal() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    store.enqueue(vec![leaf(1, 8)], None).await.unwrap().on_disk().await.unwrap();
+    store.settle().await.unwrap();
+
+    let wal_bytes = folder.path().join("store.db-wal").metadata().unwrap().len();
+    assert!(store.index_bytes() > wal_bytes, "{} of {wal_bytes}", store.index_bytes());
+}
