@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
 use pinfold_common::address::parse_multiaddr;
+use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error};
 use pinfold_proto::consensus::follow_reply::Message;
 use pinfold_proto::consensus::status_reply::Role;
@@ -535,4 +536,20 @@ async fn a_founder_is_not_ready_before_its_cluster_exists() {
         let view = tokio::time::timeout(DEADLINE, first_ready).await.unwrap();
         assert_eq!(view.peerset.unwrap().peers.len(), 1);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_upload_with_a_link_does_not_bring_back_its_removed_pin() {
+    let (_cluster, peers) = Cluster::started(1).await;
+    let link = Some(types::UsedLink { id: vec![1], expire_at_seconds: Timestamp::now().seconds });
+    let upload = types::Upload { receivers: vec![peers[0].id()], only_adds: true, link, ..types::Upload::default() };
+    let with_link = types::PinRequest { upload: Some(upload), ..request(1) };
+    pin(&peers[0], with_link.clone()).await.unwrap();
+    pin(&peers[0], with_link.clone()).await.unwrap();
+    peers[0].pins().unpin(UnpinCall { cid: cid(1), ..UnpinCall::default() }).await.unwrap();
+
+    let refusal = pin(&peers[0], with_link).await.unwrap_err();
+
+    assert_eq!(refusal.code, Code::Rejected, "{refusal}");
+    assert!(list(&peers[0], ListCall::default()).await.is_empty());
 }

@@ -20,6 +20,8 @@ pub const SILENCE_SECONDS: i64 = 2 * RENEWAL_SECONDS;
 pub const MAX_DESCRIPTION_BYTES: usize = 200;
 /// The error of a quota has these words if uploads without a pin take up room.
 pub const WITHOUT_A_PIN: &str = "blocks without a pin";
+/// The error for a repeated upload with a link, if the pin of the first one is gone.
+pub const PIN_OF_LINK_REMOVED: &str = "the pin of this upload link has been removed";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {

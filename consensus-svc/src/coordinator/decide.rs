@@ -12,8 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::requests::Requests;
+use pinfold_common::model::reservation::PIN_OF_LINK_REMOVED;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
+use pinfold_proto::consensus::UnpinCall;
 use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::{monitor, storage, types};
 use prost::Message as _;
@@ -177,7 +180,10 @@ impl Decider {
                 continue;
             }
             let job = &open[item.job].job;
-            let checked = check_key(&self.cluster, job, rows, now).await;
+            let checked = match &job.work {
+                Work::Pin(requests) => check_link(&self.cluster, &requests[item.offset], rows, now).await,
+                Work::Unpin(call) => check_key(&self.cluster, job, call, rows, now).await,
+            };
             let checked = checked.and_then(|()| self.check_taking_back(&job.work, rows, &facts));
             let context = RuleContext { defaults: self.cluster.config.factors, now, peers: &facts.peers };
             let proposal = checked
@@ -426,10 +432,22 @@ fn saved_objects(open: &[OpenJob], items: &[Item]) -> Vec<(types::PinObject, u32
     saved.collect()
 }
 
+/// An upload link creates its pin once. A repeated upload may bring the content back, but not the pin.
+async fn check_link(cluster: &Cluster, request: &PinRequest, rows: Rows<'_>, now: Timestamp) -> Result<()> {
+    let Some(link) = request.upload.as_ref().and_then(|upload| upload.link.as_ref()) else { return Ok(()) };
+    let requests = rows.pins.get(&request.cid.into()).map(|pin| Requests::of(pin)).unwrap_or_default();
+    if rules::request_of_uploader(request, &requests, now).is_some() {
+        return Ok(());
+    }
+    if cluster.state.link(&link.id, link.expire_at_seconds).await.map_err(unreadable)?.is_pinned {
+        return Err(Error::rejected(PIN_OF_LINK_REMOVED));
+    }
+    Ok(())
+}
+
 /// Fails if a large pin is to be removed with a key whose stored results are too large already. The removed pin would
 /// become one of these results.
-async fn check_key(cluster: &Cluster, job: &Job, rows: Rows<'_>, now: Timestamp) -> Result<()> {
-    let Work::Unpin(call) = &job.work else { return Ok(()) };
+async fn check_key(cluster: &Cluster, job: &Job, call: &UnpinCall, rows: Rows<'_>, now: Timestamp) -> Result<()> {
     let is_large = rows.pins.get(call.cid()).is_some_and(|pin| pin.encoded_len() > SMALL_PIN_BYTES);
     if job.key.is_empty() || !is_large {
         return Ok(());

@@ -60,6 +60,19 @@ fn earlier_request<'a>(requests: &'a Requests, user: &str, now: Timestamp) -> Op
     requests.of_owner(user).filter(|own| !own.needs.expiry.has_passed(now.seconds))
 }
 
+/// The request that an upload with a link leaves as it is.
+pub(super) fn request_of_uploader<'a>(
+    asked: &PinRequest,
+    requests: &'a Requests,
+    now: Timestamp,
+) -> Option<&'a Request> {
+    let requester = asked.requester.as_ref();
+    // Administrators see the pins from before the first user as their own.
+    let is_admin = owners::restricted_user(requester).is_none();
+    let anonymous = earlier_request(requests, NOBODY, now).filter(|_| is_admin);
+    earlier_request(requests, owners::name_of(requester), now).or(anonymous)
+}
+
 /// The requests from which a new one takes the options that it leaves out. They are those of other users only on
 /// demand, and for administrators, who change a pin as a whole.
 struct Precedents<'a> {
@@ -161,14 +174,11 @@ pub fn pin(
     if earlier.is_none() {
         check_changeable(asked, &requests)?;
     }
-    if let Some(existing) = existing.as_ref().filter(|_| asked.upload.as_ref().is_some_and(|upload| upload.only_adds)) {
-        // Administrators see the pins from before the first user as their own.
-        let is_admin = owners::restricted_user(asked.requester.as_ref()).is_none();
-        let anonymous = earlier_request(&requests, NOBODY, context.now).filter(|_| is_admin);
-        if let Some(own) = earlier.as_ref().or(anonymous) {
-            check_keeps(own, asked)?;
-            return Ok(Draft::new(existing.as_ref().clone(), Some(existing.clone()), context.peers));
-        }
+    if let Some(existing) = existing.as_ref().filter(|_| asked.upload.as_ref().is_some_and(|upload| upload.only_adds))
+        && let Some(own) = request_of_uploader(asked, &requests, context.now)
+    {
+        check_keeps(own, asked)?;
+        return Ok(Draft::new(existing.as_ref().clone(), Some(existing.clone()), context.peers));
     }
     let whole = existing.as_deref().map(|pin| Request::of_pin(pin, Owner::Anonymous));
     let precedents = Precedents::new(asked, &requests, earlier.as_ref(), whole.as_ref());

@@ -11,6 +11,7 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
 use pinfold_common::model::pin::{MAX_USER_ALLOCATIONS, PinOptions};
+use pinfold_common::model::reservation::PIN_OF_LINK_REMOVED;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
@@ -150,7 +151,13 @@ impl Operations {
         if context.has_quota(link.user.name()) {
             self.cancel_attempts(&link.user, &params.description).await?;
         }
-        let root = add_silently(&context, AddParams { link: Some(identity.clone()), ..params }, input).await?;
+        let root = match add_silently(&context, AddParams { link: Some(identity.clone()), ..params }, input).await {
+            // The content is that of the first attempt, whose pin the issuer has removed during this one.
+            Err(error) if error.code == Code::Rejected && error.message.contains(PIN_OF_LINK_REMOVED) => {
+                return cid_from_bytes(&context.target.use_link(identity).await?.root);
+            }
+            added => added?,
+        };
         // The log entry of the pin has recorded this already, unless a member runs 0.5.0.
         context.target.use_link(UseLinkCall { root: root.to_bytes(), is_pinned: true, ..identity }).await?;
         Ok(root)
