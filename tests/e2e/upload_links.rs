@@ -9,6 +9,7 @@ use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use pinfold_tests::devtools::Tab;
 use pinfold_tests::needs::{Need, are_met};
+use pinfold_tests::raw::OpenUpload;
 use pinfold_tests::stored::{self, Damage};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
@@ -196,4 +197,19 @@ async fn a_retry_stores_the_content_again_if_its_pin_has_no_copy() {
 
     assert_eq!(cid_of(&upload(&cluster, 0, &link, &stored::file(&[1])).await), cid);
     assert!(stored::has_all(cluster.peer(0), &[1]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_attempt_gets_the_answer_of_a_faster_one_and_brings_no_pin_back() {
+    let cluster = users::start(2).await;
+    let link = issue(&cluster, BOB, "max-size=9MB&cid-version=1").await;
+    let data = stored::file(&Vec::from_iter(1..100));
+    let slow = OpenUpload::begin(&cluster.peer(1).api, &format!("POST {link}"), &data).await;
+    eventually("the first block", || async { stored::bytes_of_blocks(cluster.peer(1)) > 0 }).await;
+    let cid = cid_of(&upload(&cluster, 0, &link, &data).await);
+    assert_eq!(send(&cluster, BOB, &format!("DELETE /pins/{cid}")).await.status, 200);
+
+    assert_eq!(slow.finish().await["cid"], cid);
+
+    assert_eq!(send(&cluster, BOB, &format!("GET /allocations/{cid}?consistent=true")).await.status, 404);
 }

@@ -45,6 +45,34 @@ impl Connection {
     }
 }
 
+/// An upload of one file, whose request stays incomplete until the test ends it.
+pub struct OpenUpload(Connection);
+
+impl OpenUpload {
+    const END: &str = "\r\n--B--\r\n";
+
+    /// `line` is the method and the path.
+    pub async fn begin(authority: &str, line: &str, data: &[u8]) -> OpenUpload {
+        let part = "--B\r\nContent-Disposition: form-data; name=\"file\"; filename=\"f\"\r\n\r\n";
+        let length = part.len() + data.len() + Self::END.len();
+        let head = format!(
+            "{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n\
+             Content-Type: multipart/form-data; boundary=B\r\n\r\n{part}"
+        );
+        let mut connection = Connection::open(authority).await.unwrap();
+        connection.write(&[head.as_bytes(), data].concat()).await;
+        OpenUpload(connection)
+    }
+
+    /// Returns the JSON of the answer, which must be a success.
+    pub async fn finish(mut self) -> serde_json::Value {
+        self.0.write(Self::END.as_bytes()).await;
+        let (status, body) = single_answer(&self.0.read_to_close().await.unwrap()).unwrap();
+        assert_eq!(status, 200, "{body}");
+        serde_json::from_str(&body).unwrap()
+    }
+}
+
 /// Returns the status and the body of a response. Fails unless `received` consists of exactly one response with a
 /// `Content-Length`.
 pub fn single_answer(received: &[u8]) -> Result<(u16, String), String> {

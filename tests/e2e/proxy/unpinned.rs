@@ -11,6 +11,7 @@ use pinfold_test_support::wait::eventually;
 use pinfold_tests::clock::{self, ShiftableClocks};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, internal_channel};
 use pinfold_tests::content;
+use pinfold_tests::raw::OpenUpload;
 use pinfold_tests::stored::{self, Damage};
 use serde_json::{Value, json};
 
@@ -439,12 +440,13 @@ async fn a_purge_says_what_keeps_the_content_and_reaches_an_upload() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_without_a_leader_gets_its_record_later() {
+async fn an_upload_that_ends_without_a_leader_gets_its_record_later() {
     let cluster = start_peers(2, one_copy()).await;
+    let line = format!("POST /add?no-pin=true&local=true&stream-channels=false&{}", stored::AS_PIECES);
+    let upload = OpenUpload::begin(&cluster.peer(0).api, &line, &stored::file(&Vec::from_iter(1..100))).await;
+    eventually("the first block", || async { stored::has_all(cluster.peer(0), &[1]) }).await;
     cluster.peer(1).kill().await;
-    let parts = [Part::file("f", b"without a leader")];
-    let upload = Request::line("POST /add?no-pin=true&local=true").multipart(&parts);
-    let cid = upload.send(&cluster.peer(0).api).await.unwrap().json()["cid"].clone();
+    let cid = upload.finish().await[0]["cid"].clone();
 
     cluster.peer(1).resume().await;
     cluster.peer(1).wait_ready(TIMEOUT, |_| {}).await.unwrap();
