@@ -84,17 +84,18 @@ pub fn check_unowned(peer_folder: &Path, disks: &[PathBuf], invitation: Option<&
         |peer: &str| invitation.zip(peer.parse().ok()).is_some_and(|(cluster, id)| cluster.has_staying_member(&id));
     let own = Identity::load(peer_folder).map(|identity| identity.peer_id.to_string()).unwrap_or_default();
     for disk in disks {
-        let Some(label) = Label::read(disk).ok().flatten() else { continue };
-        if is_locked(disk) {
+        let label = Label::read(disk).ok().flatten();
+        let owner_of_index = disk_label::owner_of_index(disk).map(|peer| peer.to_string());
+        if (label.is_some() || owner_of_index.is_some()) && is_locked(disk) {
             return Err(Error::invalid(format!("a running peer uses {}; choose another disk", disk.display())));
         }
         // With its index, the new peer knows the pins of the disk, and keeps them.
-        if has_store(disk) && !has_index(disk) && label.peer != own && stays(&label.peer) {
+        let owner_of_blocks = label.filter(|_| has_store(disk) && !has_index(disk)).map(|label| label.peer);
+        if let Some(peer) = owner_of_index.or(owner_of_blocks).filter(|peer| *peer != own && stays(peer)) {
             return Err(Error::invalid(format!(
                 "{} has content of the member {peer}; to take its place, join with the invitation of `ctl peers invite \
                  --replace {peer}`",
-                disk.display(),
-                peer = label.peer
+                disk.display()
             )));
         }
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipfs_node::EmbeddedNode;
-use ipfs_node::disks::{Predecessors, file_systems};
+use ipfs_node::disks::{DiskOwner, Predecessors, file_systems};
 use parking_lot::Mutex;
-use pinfold_common::disk_label::{self, Label};
-use pinfold_common::files::{PRIVATE, create_private_folder, read_small, write_atomically};
+use pinfold_common::disk_label::{self, Label, OWNER_FILE};
+use pinfold_common::files::{PRIVATE, create_private_folder, write_atomically};
 use pinfold_common::machine::member::{Member, PlannedJoin, Predecessor};
 use pinfold_common::model::content_backups::{new_disk_command, place_name};
 use pinfold_common::model::peerset::PeersHandle;
@@ -18,11 +18,10 @@ use pinfold_common::{Error, PeerId, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::layout::{Layout, OWNER_FILE};
+use crate::layout::Layout;
 
 /// The file with the [`Record`], in the folder of the connector.
 const FILE: &str = "folders.json";
-const MAX_OWNER_BYTES: u64 = 256;
 /// Interval at which the connector looks for the first block.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause after the record could not be written.
@@ -104,7 +103,7 @@ impl DataFolder {
         let command = new_disk_command(&self.path);
         let advice = format!("mount its disk, or run `{command}` if the disk is new");
         let absence = self.is_absent().then(|| format!("{} has held blocks and is now empty; {advice}", self.path));
-        let waits = self.has_only_index() && !self.is_settled() && self.is_undecided();
+        let waits = (self.has_only_index() || self.owner().is_some()) && !self.is_settled() && self.is_undecided();
         let wait = waits.then(|| "the peer takes over its disks when it has a cluster".to_owned());
         absence.or(wait).or_else(|| self.wrong_disk())
     }
@@ -124,7 +123,10 @@ impl DataFolder {
 
     pub fn predecessors(&self) -> Predecessors {
         let folder = self.clone();
-        Predecessors::new(move |peer| folder.may_use_disks_of(peer))
+        Predecessors::new(move |DiskOwner { peer, is_related }| {
+            // A disk may have been absent while the machine was replaced twice.
+            folder.may_use_disks_of(peer) || (is_related && folder.is_removed(peer))
+        })
     }
 
     fn is_settled(&self) -> bool {
@@ -141,6 +143,12 @@ impl DataFolder {
         let has = |peer: &str| peer.parse().is_ok_and(|peer| peerset.get(&peer).is_some());
         let cluster_id = Member::load(&self.peer_folder).ok()??.cluster_id;
         (cluster_id == peerset.cluster_id && has(&self.peer_id)).then(|| has(peer))
+    }
+
+    /// That a peer is no member says less, because this peer may have missed its join.
+    fn is_removed(&self, peer: &str) -> bool {
+        let removed = &self.peers.current().peerset.removed;
+        self.is_member(peer) == Some(false) && removed.iter().any(|info| info.peer_id.to_string() == peer)
     }
 
     /// The cluster admits a replacement only if it has the content, so that uses the disks of its predecessor before.
@@ -161,9 +169,7 @@ impl DataFolder {
     fn wrong_disk(&self) -> Option<String> {
         let folder = Path::new(&self.path);
         let advice = "mount the right disk, or replace or remove that peer";
-        if self.has_only_index()
-            && let Some(owner) = self.owner().filter(|owner| !self.may_use_disks_of(owner))
-        {
+        if let Some(owner) = self.owner().filter(|owner| !self.may_use_disks_of(owner)) {
             return Some(format!("{} has the index of {owner}; {advice}", self.path));
         }
 
@@ -180,10 +186,8 @@ impl DataFolder {
             .then(|| format!("{} has a data disk of {}, and no index of this peer; {advice}", self.path, label.peer))
     }
 
-    /// `None` if the file is missing or damaged.
     fn owner(&self) -> Option<String> {
-        let bytes = read_small(&Path::new(&self.path).join(OWNER_FILE), MAX_OWNER_BYTES).ok()??;
-        String::from_utf8(bytes).ok().filter(|owner| owner.parse::<PeerId>().is_ok())
+        disk_label::owner_of_index(Path::new(&self.path)).map(|owner| owner.to_string())
     }
 
     pub fn is_meant_by(&self, place: &str) -> bool {
@@ -247,7 +251,7 @@ impl DataFolder {
     pub fn note_if_used(&self, node: &EmbeddedNode) -> Result<bool> {
         // A replacement that never joins must leave the index to its owner.
         let has_joined = || self.is_member(&self.peer_id).is_some();
-        if self.has_only_index() && self.owner().is_none_or(|owner| owner != self.peer_id && has_joined()) {
+        if self.owner().map_or(self.has_only_index(), |owner| owner != self.peer_id && has_joined()) {
             let file = Path::new(&self.path).join(OWNER_FILE);
             write_atomically(&file, self.peer_id.as_bytes(), PRIVATE)
                 .map_err(|error| Error::internal(format!("write {}: {error}", file.display())))?;
@@ -301,10 +305,14 @@ mod tests {
             let peer = Peer { peer_id: peer.to_bytes(), state: peer::State::Healthy.into(), ..Peer::default() };
             PeerInfo::try_from(peer).unwrap()
         };
-        let peerset = PeerSet { cluster_id: vec![1], peers: vec![info(own), info(member)], ..PeerSet::default() };
+        let (members, removed) = (vec![info(own), info(member)], vec![info(gone)]);
+        let peerset = PeerSet { cluster_id: vec![1], peers: members, removed, ..PeerSet::default() };
         let peers = PeersHandle::fixed(View { peerset, ..View::default() });
         let folder = DataFolder::load(&layout, own.to_string(), peers, root.path(), root.path());
-        let usable = || [own, replaced, gone, member].map(|peer| folder.predecessors().includes(&peer.to_string()));
+        let includes = |peer: PeerId, is_related| {
+            folder.predecessors().includes(DiskOwner { peer: &peer.to_string(), is_related })
+        };
+        let usable = || [own, replaced, gone, member].map(|peer| includes(peer, false));
         assert_eq!(usable(), [true, false, false, false]);
 
         Predecessor { peer_id: replaced.to_bytes() }.save(root.path()).unwrap();
@@ -315,5 +323,19 @@ mod tests {
 
         folder.change(|record| record.settled_as = own.to_string()).unwrap();
         assert_eq!(usable(), [true, true, false, false]);
+        let unknown = PeerId::random();
+        assert_eq!([gone, member, unknown].map(|peer| includes(peer, true)), [true, false, false]);
+    }
+
+    #[test]
+    fn the_index_of_another_peer_is_not_taken_for_a_data_disk() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path(), FixedKeys::default(), &EmbeddedConfig::new(root.path().to_owned()));
+        let peers = PeersHandle::fixed(View::default());
+        let folder = DataFolder::load(&layout, PeerId::random().to_string(), peers, root.path(), root.path());
+        let other = PeerId::random();
+        std::fs::write(root.path().join("owner"), other.to_string()).unwrap();
+
+        assert!(folder.obstacle().is_some_and(|why| why.contains(&format!("has the index of {other}"))));
     }
 }

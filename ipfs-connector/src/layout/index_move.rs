@@ -10,15 +10,18 @@ use std::path::{Path, PathBuf};
 
 use ipfs_node::EmbeddedNode;
 use pinfold_common::disk::Disk;
+use pinfold_common::disk_label::OWNER_FILE;
 use pinfold_common::files::{PRIVATE, create_private_folder, sync_folder, write_atomically};
 use pinfold_common::size::size_text;
 use pinfold_common::{Error, Result, disk_label};
 use tokio::task::spawn_blocking;
 
-use super::{Layout, OWNER_FILE, of_store};
+use super::{Layout, of_store};
 
 /// A file in the new folder that names the old one, until that has been cleared.
 const MARK: &str = "moved-from";
+/// A file in the old folder that names the new one, so that an incomplete copy is found after a crash.
+const INTENT: &str = "moving-to";
 /// The file that tells this node's folder from that of another one.
 const IDENTITY: &str = "identity/identity.json";
 /// What moves besides the databases. The identity comes last, so it is deleted last.
@@ -156,7 +159,7 @@ impl Layout {
         if disks.is_empty() {
             return;
         }
-        let clearing = spawn_blocking(move || clear_source(&index, &disks));
+        let clearing = spawn_blocking(move || clear_source(&index, &disks).and(clear_incomplete_copy(&index)));
         // A disk that hangs must not hold up the start.
         if let Ok(Ok(Err(error))) = tokio::time::timeout(super::INTERVAL, clearing).await {
             tracing::warn!(%error, "cannot delete the old copy of the index; the next start tries again");
@@ -178,9 +181,7 @@ fn objection(target: &Path, used: &[PathBuf], index_bytes: u64) -> io::Result<Op
         ["lost+found", "lock", "reserve", "disk-check"].contains(&name_of(path).as_str())
             || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
     };
-    let is_interrupted_move =
-        target.join(MARK).exists() && !target.join("lock").metadata().is_ok_and(|lock| lock.len() > 0);
-    if !is_interrupted_move && !entries(target)?.iter().all(is_leftover) {
+    if !is_unused_copy(target) && !entries(target)?.iter().all(is_leftover) {
         return Ok(Some("it has other files; choose a new folder".to_owned()));
     }
     let free_bytes = Disk::of(if target.exists() { target } else { parent })?.free_bytes;
@@ -195,6 +196,16 @@ fn objection(target: &Path, used: &[PathBuf], index_bytes: u64) -> io::Result<Op
     create_private_folder(target)?;
     rustix::fs::access(target, rustix::fs::Access::WRITE_OK)?;
     Ok(None)
+}
+
+/// Whether a move to this folder has begun, and no node has opened it since.
+fn is_unused_copy(folder: &Path) -> bool {
+    folder.join(MARK).exists() && !folder.join("lock").metadata().is_ok_and(|lock| lock.len() > 0)
+}
+
+/// Reads a file that consists of a path.
+fn read_path(file: &Path) -> Option<PathBuf> {
+    Some(PathBuf::from(std::ffi::OsStr::from_bytes(&fs::read(file).ok()?)))
 }
 
 fn name_of(path: &Path) -> String {
@@ -221,8 +232,8 @@ fn index_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn delete_index(folder: &Path) -> io::Result<()> {
-    let shared_memory = Some(folder.join("store.db-shm")).filter(|path| path.exists());
-    for path in shared_memory.into_iter().chain(index_files(folder)?) {
+    let not_copied = ["store.db-shm", INTENT].map(|name| folder.join(name));
+    for path in not_copied.into_iter().filter(|path| path.exists()).chain(index_files(folder)?) {
         if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
     }
     sync_folder(folder)
@@ -233,6 +244,8 @@ fn copy_index(source: Option<&PathBuf>, target: &Path) -> io::Result<()> {
     // A folder with a lock has been in use, so it is not taken for that of an interrupted move.
     let _ = fs::remove_file(target.join("lock"));
     let Some(source) = source else { return Ok(()) };
+    // The index must be able to leave a disk that takes no writes.
+    let _ = write_atomically(&source.join(INTENT), target.as_os_str().as_bytes(), PRIVATE);
     write_atomically(&target.join(MARK), source.as_os_str().as_bytes(), PRIVATE)?;
     for path in index_files(source)? {
         copy(&path, &target.join(name_of(&path)))?;
@@ -252,8 +265,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 /// The old folder is known by the identity of the node, because disks may have swapped their paths.
 fn clear_source(index: &Path, disks: &[PathBuf]) -> io::Result<()> {
-    let Ok(source) = fs::read(index.join(MARK)) else { return Ok(()) };
-    let source = PathBuf::from(std::ffi::OsStr::from_bytes(&source));
+    let Some(source) = read_path(&index.join(MARK)) else { return Ok(()) };
     let identity = fs::read(index.join(IDENTITY))?;
     let mut is_found = false;
     for folder in disks.iter().flat_map(|disk| disk_label::variants(disk)).chain([source.clone()]) {
@@ -273,6 +285,16 @@ fn clear_source(index: &Path, disks: &[PathBuf]) -> io::Result<()> {
         fs::remove_file(index.join(MARK))?;
     }
     Ok(())
+}
+
+/// Deletes the copy of a move that has failed, or was interrupted.
+fn clear_incomplete_copy(index: &Path) -> io::Result<()> {
+    let Some(target) = read_path(&index.join(INTENT)) else { return Ok(()) };
+    if is_unused_copy(&target) && read_path(&target.join(MARK)).as_deref() == Some(index) {
+        delete_index(&target)?;
+        fs::remove_file(target.join(MARK))?;
+    }
+    fs::remove_file(index.join(INTENT))
 }
 
 #[cfg(test)]
@@ -318,6 +340,25 @@ mod tests {
         assert_eq!(names(&new), ["identity", "store.db"]);
         assert_eq!(names(&other), ["letter.pdf", "lock", "packs"]);
         assert_eq!(names(&old), ["identity", "letter.pdf", "lock", "packs", "store.db"]);
+    }
+
+    #[test]
+    fn the_copy_of_an_interrupted_move_is_deleted_unless_a_node_has_used_it() {
+        for is_used in [false, true] {
+            let root = tempfile::tempdir().unwrap();
+            let [old, new] = ["old", "new"].map(|name| root.path().join(name));
+            store(&old, "own");
+            let before = names(&old);
+            fs::create_dir(&new).unwrap();
+            copy_index(Some(&old), &new).unwrap();
+            if is_used {
+                fs::write(new.join("lock"), "1").unwrap();
+            }
+
+            clear_incomplete_copy(&old).unwrap();
+
+            assert_eq!((names(&old), names(&new).is_empty()), (before, !is_used));
+        }
     }
 
     #[test]

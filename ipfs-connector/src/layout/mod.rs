@@ -21,8 +21,6 @@ use self::reports::Gauges;
 
 pub const DISKS_KEY: &str = "ipfs.embedded.disks";
 const INDEX_KEY: &str = "ipfs.embedded.folder";
-/// The file with the ID of the peer, in a folder that has only the index.
-pub const OWNER_FILE: &str = "owner";
 /// Interval at which the gauges of the disks are renewed, and failed steps are repeated.
 const INTERVAL: Duration = Duration::from_secs(30);
 /// Minimum pause between two rounds. A disk that is being marked causes events all the time.

@@ -4,9 +4,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::PeerId;
 use crate::files::{PRIVATE, read_small, write_atomically};
 
 pub const FILE: &str = "disk-label";
+/// The file with the ID of the peer, in a folder that has only the index.
+pub const OWNER_FILE: &str = "owner";
 /// The folder that is used within one that has other files, such as `lost+found`.
 pub const SUBFOLDER: &str = "pinfold";
 /// Maximum number of disks of a peer.
@@ -38,6 +41,12 @@ pub fn variants(folder: &Path) -> Vec<PathBuf> {
         Some(_) | None => folder.join(SUBFOLDER),
     };
     vec![folder.to_owned(), other]
+}
+
+/// The peer whose index a folder has. `None` if the file is missing or damaged.
+pub fn owner_of_index(folder: &Path) -> Option<PeerId> {
+    let bytes = read_small(&folder.join(OWNER_FILE), MAX_FILE_BYTES).ok()??;
+    String::from_utf8(bytes).ok()?.parse().ok()
 }
 
 impl Label {

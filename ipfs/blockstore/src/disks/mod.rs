@@ -6,7 +6,7 @@ pub mod file_systems;
 mod predecessors;
 pub mod trial;
 
-pub use predecessors::Predecessors;
+pub use predecessors::{DiskOwner, Predecessors};
 
 use std::fs::File;
 use std::io;

@@ -3,12 +3,20 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// A test for the ID of a peer. Its answers may change while the store runs.
+/// The peer that the label of a disk names.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskOwner<'a> {
+    pub peer: &'a str,
+    /// Whether its store and this one have a common origin. It may then be an earlier owner of this store, or a later one.
+    pub is_related: bool,
+}
+
+/// A test for the owner of a disk. Its answers may change while the store runs.
 #[derive(Clone)]
-pub struct Predecessors(Arc<dyn Fn(&str) -> bool + Send + Sync>);
+pub struct Predecessors(Arc<dyn Fn(DiskOwner) -> bool + Send + Sync>);
 
 impl Predecessors {
-    pub fn new(test: impl Fn(&str) -> bool + Send + Sync + 'static) -> Predecessors {
+    pub fn new(test: impl Fn(DiskOwner) -> bool + Send + Sync + 'static) -> Predecessors {
         Predecessors(Arc::new(test))
     }
 
@@ -16,8 +24,8 @@ impl Predecessors {
         Predecessors::new(|_| false)
     }
 
-    pub fn includes(&self, peer: &str) -> bool {
-        (self.0)(peer)
+    pub fn includes(&self, owner: DiskOwner) -> bool {
+        (self.0)(owner)
     }
 }
 

@@ -12,7 +12,7 @@ use pinfold_base::files::lock_folder;
 use tokio::time::timeout;
 
 use super::watching::Sighting;
-use crate::disks::{DataDisk, Failure, Fault, Leaving, Saved};
+use crate::disks::{DataDisk, DiskOwner, Failure, Fault, Leaving, Saved};
 use crate::graph::to_json;
 use crate::store::{Shared, Store};
 use crate::{Result, packs, reserve};
@@ -28,8 +28,9 @@ impl Shared {
         let (store, peer) = (self.disks.owner.lock().store, self.options.peer.clone());
         let predecessors = self.options.predecessors.clone();
         move |label| {
-            let is_own = [0, store].contains(&label.store) || label.peer == peer;
-            (!is_own && !predecessors.includes(&label.peer)).then(|| format!("it belongs to the peer {}", label.peer))
+            let is_own = label.store == 0 || label.peer == peer;
+            let owner = DiskOwner { peer: &label.peer, is_related: label.store == store };
+            (!is_own && !predecessors.includes(owner)).then(|| format!("it belongs to the peer {}", label.peer))
         }
     }
 

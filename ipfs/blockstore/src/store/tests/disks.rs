@@ -290,7 +290,7 @@ async fn a_lost_index_or_label_costs_no_block() {
     let stranger = Store::open(Options { peer: "stranger".to_owned(), ..machine.options() }).await.unwrap();
     assert!(!stranger.has_working_disk());
     stranger.close().await;
-    let predecessors = Predecessors::new(|peer| peer == "own");
+    let predecessors = Predecessors::new(|owner| owner.peer == "own");
     let store = Store::open(Options { peer: "heir".to_owned(), predecessors, ..machine.options() }).await.unwrap();
     adopt(&store).await;
     assert_eq!((count_intact(&store, &blocks).await, collect(&store, Cutoff::Age(0)).await), (blocks.len(), 0));
@@ -299,6 +299,22 @@ async fn a_lost_index_or_label_costs_no_block() {
     assert_eq!(owner(), "own", "the heir may never join");
     store.set_cluster("cluster").await;
     assert_eq!(owner(), "heir");
+}
+
+#[tokio::test]
+async fn a_disk_that_another_peer_has_taken_over_is_not_taken_back() {
+    let machine = Machine::new(2);
+    let store = machine.open().await;
+    let [kept, taken] = one_on_each(&machine, &store).await;
+    store.close().await;
+    let label = Label { peer: "heir".to_owned(), ..Label::read(&machine.disks[1]).unwrap().unwrap() };
+    label.write(&machine.disks[1]).unwrap();
+
+    let store = machine.open().await;
+    store.set_cluster("cluster").await;
+
+    assert_eq!((count_intact(&store, &kept).await, count_intact(&store, &taken).await), (kept.len(), 0));
+    assert_eq!(Label::read(&machine.disks[1]).unwrap(), Some(label));
 }
 
 #[tokio::test]
