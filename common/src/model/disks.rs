@@ -10,6 +10,8 @@ use crate::model::phrases::relative_text;
 use crate::size::size_text;
 use crate::{Error, Result, disk_label};
 
+/// Why a node with several disks is not ready.
+pub const NO_WORKING_DISK: &str = "none of its disks works; see `ctl disks ls`";
 /// The folder of the index in that of a peer with several disks, unless the operator chooses another one.
 pub const INDEX_FOLDER: &str = "index";
 

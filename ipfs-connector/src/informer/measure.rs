@@ -28,8 +28,12 @@ pub async fn metrics(informer: &Informer, node: &dyn IpfsNode, health: &Health, 
     match informer {
         Informer::Disk { kind, watermark } => {
             let stat = match tokio::time::timeout(STAT_DEADLINE, node.repo_stat()).await {
-                // The limit follows the disk, so a vanished one would look full.
-                Ok(Ok(stat)) if stat.disk.is_none() && node.embedded().is_some() => return None,
+                // The limit follows the working disks, so a node without one would look full.
+                Ok(Ok(stat))
+                    if node.embedded().is_some_and(|node| stat.disk.is_none() || !node.store().has_working_disk()) =>
+                {
+                    return None;
+                }
                 Ok(Ok(stat)) => stat.after_reclaiming(),
                 Ok(Err(error)) => {
                     health.report_failure(&error);

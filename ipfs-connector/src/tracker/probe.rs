@@ -8,6 +8,7 @@ use futures::stream::{self, StreamExt as _};
 use ipfs_unixfs::codec;
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_common::Cid;
+use pinfold_common::model::disks::NO_WORKING_DISK;
 use pinfold_common::shutdown::Shutdown;
 use tokio::time::Instant;
 
@@ -50,8 +51,7 @@ impl Probe {
                 .set_unreadable(self.node.absence().or(disk_failure.clone().filter(|why| !self.is_read_only(why))));
             // The copies on each of several disks have their own statuses.
             let lacks_disk = self.node.embedded().is_some_and(|node| !node.store().has_working_disk());
-            let disk_failure =
-                disk_failure.or(lacks_disk.then(|| "none of its disks works; see `ctl disks ls`".to_owned()));
+            let disk_failure = disk_failure.or(lacks_disk.then(|| NO_WORKING_DISK.to_owned()));
             let asked_at = Instant::now();
             let asking =
                 async { disk_failure.map_or(Ok(()), |why| Err(NodeError::Down(why))).and(self.node.id().await) };

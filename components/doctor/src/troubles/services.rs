@@ -2,6 +2,7 @@
 
 use pinfold_common::config::announce_key;
 use pinfold_common::machine::installation::{rejoin_advice, start_command};
+use pinfold_common::model::disks::NO_WORKING_DISK;
 use pinfold_common::rpc::channel::DIFFERENT_SECRET;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::{Code, Error};
@@ -115,6 +116,9 @@ fn node(own: &OwnFacts) -> Option<Finding> {
         return None;
     }
     let action = match node.backend.as_str() {
+        _ if node.not_ready_reason.contains(NO_WORKING_DISK) => {
+            format!("Bring back a disk of {name}, or add one there with `ctl disks add`.")
+        }
         "kubo" => format!("Start Kubo on {name}, and check `ipfs_connector.ipfshttp.node_multiaddress` there."),
         _ => format!("On {name}, check the disk with `ipfs.embedded.folder`, and the log of ipfs-connector."),
     };
