@@ -54,6 +54,8 @@ fn retention(inner: &Inner, extra: Duration) -> Cutoff {
 pub async fn is_due(inner: &Inner) -> Result<bool> {
     let store = &inner.store;
     store.release_dropped().await?;
+    // This also tells the store how much of its garbage counts as free space.
+    store.keeps_inherited().await?;
     if store.adoption().is_some() {
         return Ok(false);
     }
@@ -132,7 +134,7 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
     protection.renew(inner).await?;
     store.audit().await?;
     let is_urgent = !matches!(goal, Goal::Due) || store.shortage() > 0;
-    if is_urgent && protection.rescued == Rescued::Release {
+    if is_urgent && protection.rescued == Rescued::Release && !store.keeps_inherited().await? {
         store.give_up_unreadable(run).await?;
     }
 

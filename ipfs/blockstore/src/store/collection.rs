@@ -21,6 +21,8 @@ use crate::{Result, StoreError, places, reserve};
 const RESCUE_HOLD: i64 = 7 * 24 * 3600;
 /// The key in the table `meta` of the running time at which that ends.
 const HELD_UNTIL: &str = "rescued_until";
+/// The key in the table `meta` that is 1 if rescued blocks may be those of an earlier peer, whose pins are unknown.
+const INHERITED: &str = "inherited";
 /// Number of removed blocks at which a collection erases them before it goes on.
 const MAX_UNERASED_BLOCKS: usize = 16 * 1024;
 
@@ -105,6 +107,19 @@ impl Store {
         self.shared.run("look for garbage", query).await
     }
 
+    /// Whether blocks from the disks of an earlier peer stay, although no pin or hold needs them.
+    pub async fn keeps_inherited(&self) -> Result<bool> {
+        let keeps = self.mark(INHERITED).await? != 0 && self.has_rescued().await?;
+        self.shared.reclaiming.keeps_inherited.store(keeps, Ordering::Relaxed);
+        Ok(keeps)
+    }
+
+    /// Lets the inherited blocks go like those of a rebuild.
+    pub async fn drop_inherited(&self) -> Result<()> {
+        self.set_mark(INHERITED, 0).await?;
+        self.keeps_inherited().await.map(drop)
+    }
+
     /// Lets the week begin again for which rescued blocks stay.
     pub(super) async fn hold_rescued(&self) -> Result<()> {
         let work = async { self.shared.hold_rescued(&mut *self.shared.database.writer.acquire().await?).await };
@@ -178,7 +193,16 @@ impl Shared {
         set(connection, HELD_UNTIL, now + RESCUE_HOLD).await
     }
 
+    /// Call this before the store takes over a disk of another peer that its index does not know.
+    pub(super) async fn hold_inherited(&self) -> sqlx::Result<()> {
+        set(&mut *self.database.writer.acquire().await?, INHERITED, 1).await?;
+        self.database.sync().await
+    }
+
     async fn have_rescued_expired(&self, connection: &mut SqliteConnection, rescued: Rescued) -> sqlx::Result<bool> {
+        if setting(connection, INHERITED).await? != 0 {
+            return Ok(false);
+        }
         Ok(match rescued {
             Rescued::Release => true,
             Rescued::Expire => setting(connection, HELD_UNTIL).await? <= self.clock.time(),

@@ -30,6 +30,8 @@ pub(super) async fn read_totals(connection: &mut SqliteConnection) -> sqlx::Resu
 pub(super) struct Reclaiming {
     /// Whether somebody removes garbage when [`Store::wait_for_shortage`] returns.
     is_enabled: AtomicBool,
+    /// Whether an unknown part of the garbage stays; see [`Store::keeps_inherited`].
+    pub keeps_inherited: AtomicBool,
     is_needed: Notify,
     /// The space that waiting blocks need.
     wanted_bytes: AtomicU64,
@@ -111,7 +113,9 @@ impl Shared {
         let max_bytes = self.options.storage_max_bytes.unwrap_or(share_bytes);
 
         let garbage_bytes = if adoption.is_some() { 0 } else { totals.garbage_bytes.min(bytes) };
-        let reclaimable_bytes = if self.reclaiming.is_enabled.load(Ordering::Relaxed) { garbage_bytes } else { 0 };
+        let Reclaiming { is_enabled, keeps_inherited, .. } = &self.reclaiming;
+        let is_reclaimable = is_enabled.load(Ordering::Relaxed) && !keeps_inherited.load(Ordering::Relaxed);
+        let reclaimable_bytes = if is_reclaimable { garbage_bytes } else { 0 };
         Usage { blocks, bytes, max_bytes, garbage_bytes, reclaimable_bytes, disk }
     }
 

@@ -37,6 +37,18 @@ impl Shared {
     /// Uses the disk that has been seen in a configured folder.
     pub(super) async fn accept(self: &Arc<Self>, slot: &Path, sighting: Sighting) -> Result<(), Refusal> {
         let is_with_index = sighting.folder == self.options.folder;
+        let label = sighting.label.as_ref();
+        if let Some(why) = label.and_then(self.foreign_test()).filter(|_| !is_with_index) {
+            return Err((Fault::Foreign, why));
+        }
+        let is_inherited = |label: &Label| {
+            label.store != 0 && label.peer != self.options.peer && self.disks.by_id(label.disk).is_none()
+        };
+        if label.is_some_and(is_inherited) && !self.options.is_read_only {
+            self.hold_inherited()
+                .await
+                .map_err(|error| (Fault::Failing, format!("cannot write the index: {error}")))?;
+        }
         let disk = self.identify(slot, &sighting, is_with_index)?;
         let before = disk.status();
         let is_same_mount = before.is_readable() && before.mount == sighting.mount && before.folder == sighting.folder;
@@ -85,9 +97,6 @@ impl Shared {
     /// A disk whose label is damaged is known by its packs.
     fn identify(&self, slot: &Path, sighting: &Sighting, is_with_index: bool) -> Result<Arc<DataDisk>, Refusal> {
         let label = sighting.label.as_ref();
-        if let Some(why) = label.and_then(self.foreign_test()).filter(|_| !is_with_index) {
-            return Err((Fault::Foreign, why));
-        }
         let is_free = |disk: &Arc<DataDisk>| disk.get(|status| !status.is_readable() || status.saved.slot == slot);
         let known = label.and_then(|label| self.disks.by_id(label.disk));
         let known = known.or_else(|| self.packs.owner_of(&sighting.packs).filter(is_free));

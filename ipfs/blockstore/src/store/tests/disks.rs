@@ -299,6 +299,14 @@ async fn a_lost_index_or_label_costs_no_block() {
     assert_eq!(owner(), "own", "the heir may never join");
     store.set_cluster("cluster").await;
     assert_eq!(owner(), "heir");
+
+    store.set_reclaiming(true);
+    let collect_all =
+        async || store.collect(Cutoff::Age(0), Rescued::Release, 100, u64::MAX).await.unwrap().removed.len();
+    assert_eq!(collect_all().await, 0, "nobody knows the pins of the earlier peer");
+    assert!(store.keeps_inherited().await.unwrap() && store.usage().reclaimable_bytes == 0);
+    store.drop_inherited().await.unwrap();
+    assert_eq!(collect_all().await, blocks.len());
 }
 
 #[tokio::test]
