@@ -89,15 +89,20 @@ pub fn check_unowned(peer_folder: &Path, disks: &[PathBuf], invitation: Option<&
         if (label.is_some() || owner_of_index.is_some()) && is_locked(disk) {
             return Err(Error::invalid(format!("a running peer uses {}; choose another disk", disk.display())));
         }
-        // With its index, the new peer knows the pins of the disk, and keeps them.
-        let owner_of_blocks = label.filter(|_| has_store(disk) && !has_index(disk)).map(|label| label.peer);
-        if let Some(peer) = owner_of_index.or(owner_of_blocks).filter(|peer| *peer != own && stays(peer)) {
-            return Err(Error::invalid(format!(
-                "{} has content of the member {peer}; to take its place, join with the invitation of `ctl peers invite \
-                 --replace {peer}`",
-                disk.display()
-            )));
+        let has_only_index = owner_of_index.is_some();
+        let owner = owner_of_index.or(label.filter(|_| has_store(disk)).map(|label| label.peer));
+        let Some(peer) = owner.filter(|peer| *peer != own && stays(peer)) else { continue };
+        let why = format!(
+            "{} has content of the member {peer}; to take its place, join with the invitation of `ctl peers invite \
+             --replace {peer}`",
+            disk.display()
+        );
+        // With its index, the new peer knows the pins of the disk, and keeps them. Beside other disks, the index would move.
+        let stays_whole = has_index(disk) && !has_only_index && disks.iter().all(|other| other == disk);
+        if !stays_whole {
+            return Err(Error::invalid(why));
         }
+        warn(Some(why));
     }
     Ok(())
 }

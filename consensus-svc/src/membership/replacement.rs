@@ -89,8 +89,8 @@ pub(super) async fn make_way(
         if outage.unreadable_pins > 0 {
             let example = outage.unreadable_cids.first().and_then(|cid| cid_from_bytes(cid).ok());
             return Err(refused(format!(
-                "it has the only copy of {}{}. Start the peers with other copies, or start this peer with the old \
-                 data disk as its data folder, or give up these copies with `ctl peers invite --replace {name} --force`",
+                "it has the only copy of {}{}. Start the peers with other copies, or start this peer with every \
+                 old data disk that has them, or give up these copies with `ctl peers invite --replace {name} --force`",
                 count(outage.unreadable_pins, "pin"),
                 example.map(|cid| format!(", such as {cid}")).unwrap_or_default()
             )));

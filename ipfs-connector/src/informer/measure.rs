@@ -132,10 +132,28 @@ fn signed(number: u64) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use ipfs_node::{EmbeddedConfig, EmbeddedNode};
+    use pinfold_common::shutdown::Shutdown;
+
     use super::*;
     use crate::node::Disk;
+    use crate::tracker::store::Policy;
 
     const GIB: u64 = 1 << 30;
+
+    #[tokio::test]
+    async fn a_node_without_a_working_disk_is_not_reported_as_full() {
+        let root = tempfile::tempdir().unwrap();
+        let config = EmbeddedConfig {
+            disks: vec![root.path().join("absent")],
+            ..EmbeddedConfig::new(root.path().join("index"))
+        };
+        let node = EmbeddedNode::open(config, Vec::new()).await.unwrap();
+        let store = Store::open(root.path(), Policy::UNLIMITED, Shutdown::new()).await.unwrap();
+        let informer = Informer::Disk { kind: DiskMetric::Freespace, watermark: 0.9 };
+
+        assert_eq!(metrics(&informer, &node, &Health::default(), &store).await, None);
+    }
 
     fn stat(size_bytes: u64, storage_max_bytes: u64) -> RepoStat {
         RepoStat { size_bytes, storage_max_bytes, reclaimable_bytes: 0, blocks: None, disk: None }
