@@ -246,6 +246,11 @@ impl Cluster {
         DisksClient::new(self.connector(&self.channels, peer))
     }
 
+    /// Also works while this peer is no member.
+    pub fn local_disks(&self) -> DisksClient<Channel> {
+        DisksClient::new(self.own_connector(&self.channels))
+    }
+
     pub fn own_disks(&self) -> OwnDisksClient<Channel> {
         OwnDisksClient::new(self.own_connector(&self.channels))
     }

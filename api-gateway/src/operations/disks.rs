@@ -43,7 +43,14 @@ pub enum Entrance {
 impl Operations {
     pub async fn disks(&self, user: &User, scope: Scope) -> Result<Vec<PeerDisks>> {
         user.require(Permission::Read)?;
-        let peers = members(&self.cluster.view(), self.cluster.own, scope);
+        let (view, own) = (self.cluster.view(), self.cluster.own);
+        // A replacement may need further disks before it can join.
+        if view.peerset.get(&own).is_none() {
+            let ListDisksReply { disks, index } =
+                call("list the disks", LIST_DEADLINE, self.cluster.local_disks().list(ListDisksCall {})).await?;
+            return Ok(vec![PeerDisks { peer_id: own.to_bytes(), disks, index, ..PeerDisks::default() }]);
+        }
+        let peers = members(&view, own, scope);
         join_all(peers.iter().map(|peer| self.disks_of(user, peer))).await.into_iter().collect()
     }
 
@@ -117,9 +124,10 @@ impl Operations {
     pub async fn change_disks(&self, user: &User, entrance: Entrance, request: DiskChange) -> Result<DiskChangeReply> {
         user.require(Permission::Admin)?;
         let (action, object) = match &request.change {
-            Some(Change::Add(folder)) => ("add a disk", folder),
-            Some(Change::Remove(disk)) => ("remove a disk", disk),
-            Some(Change::MoveIndex(folder)) => ("move the index", folder),
+            Some(Change::Add(folder)) => ("add a disk", folder.as_str()),
+            Some(Change::Remove(disk)) => ("remove a disk", disk.as_str()),
+            Some(Change::MoveIndex(folder)) => ("move the index", folder.as_str()),
+            Some(Change::DropInherited(_)) => ("drop inherited blocks", ""),
             None => return Err(Error::invalid("change: must be set")),
         };
         let changing = async {

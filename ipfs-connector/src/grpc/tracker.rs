@@ -156,6 +156,11 @@ impl Tracker for TrackerService {
             Some(node) => crate::layout::reports::described(node).await?,
             None => Vec::new(),
         };
+        let unneeded_bytes = node.embedded().map_or(0, |node| node.garbage_bytes());
+        let inherited_bytes = match node.embedded() {
+            Some(node) if node.store().keeps_inherited().await.unwrap_or(false) => unneeded_bytes,
+            Some(_) | None => 0,
+        };
         let remains = node.embedded().map(|node| node.remains()).unwrap_or_default();
         let (stat, connections, maximum) = tokio::join!(node.repo_stat(), node.swarm_peers(), node.max_connections());
         let stat = stat.map_err(ConnectorError::from)?;
@@ -175,7 +180,8 @@ impl Tracker for TrackerService {
             max_connections: maximum.ok().flatten().unwrap_or(0),
             blocks: stat.blocks.unwrap_or(0),
             collects_only_on_request: node.embedded().is_some_and(|node| node.retention().is_none()),
-            garbage_bytes: node.embedded().map_or(0, |node| node.garbage_bytes()),
+            garbage_bytes: unneeded_bytes - inherited_bytes,
+            inherited_bytes,
             network: node.embedded().and_then(|node| node.network()).map(crate::network::state),
             unpinned: self.0.collector.holds.unpinned_content().await,
             absent_folder: String::new(),

@@ -32,6 +32,10 @@ impl Layout {
         match request.change.ok_or_else(|| Error::invalid("change: must be set"))? {
             Change::Add(folder) => self.add(node?, &parse(&folder)?).await,
             Change::Remove(name) => self.remove(node?, &name, request.force).await,
+            Change::DropInherited(_) => {
+                node?.store().drop_inherited().await.map_err(of_store)?;
+                Ok(DiskChangeReply::default())
+            }
             Change::MoveIndex(folder) => {
                 self.request_move(node, parse(&folder)?, request.force).await?;
                 Ok(DiskChangeReply { folder, id: String::new() })

@@ -31,6 +31,7 @@ pub fn settings(name: &str, node: &NodeSettingsReply, members: u64, now: i64) ->
         nearly_full(name, node),
         emptied_store(name, node, now),
         remains(name, node),
+        inherited(name, node),
         garbage_collection(name, node),
         manual_collection(name, node),
         unpinned(name, node),
@@ -127,6 +128,20 @@ fn remains(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
         "Its disk may be failing. While a pin lacks a block, each scrub looks there again.",
         "Check the disk. When `ctl health` shows no lost pins, you can delete what is kept.",
     ))
+}
+
+fn inherited(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
+    let size = size_text(node.inherited_bytes);
+    let finding = Finding::new(
+        Severity::Advice,
+        "inherited",
+        format!("{name} keeps up to {size} from the disks of an earlier peer that none of its pins needs."),
+        "The list of that peer's pins was lost with its index, so these blocks may be only copies.",
+        format!(
+            "Pin what you want to keep. When `ctl health` shows no lost pins, run `ctl disks drop-inherited` on {name}."
+        ),
+    );
+    (node.inherited_bytes > 0).then_some(finding)
 }
 
 fn garbage_collection(name: &str, node: &NodeSettingsReply) -> Option<Finding> {

@@ -405,6 +405,7 @@ fn the_ipfs_node_must_work_and_have_its_disk() {
     expect(&[("ipfs-notice", Advice)], |facts| facts.own.node.as_mut().unwrap().ipfs = Some(noticed));
     expect(&[("ipfs-gc", Risk)], |facts| facts.node_settings().set_gc_mode(GcMode::Automatic));
     expect(&[("emptied-store", Advice)], |facts| facts.node_settings().emptied_seconds = NOW);
+    expect(&[("inherited", Advice)], |facts| facts.node_settings().inherited_bytes = 1);
     expect(&[("damaged-index", Advice)], |facts| facts.node_settings().remains = vec!["old.db".to_owned()]);
     let alone = NetworkState { public: true, overdue_keys: 1, ..NetworkState::default() };
     let expected = [("no-dht", Risk), ("unreachable", Risk), ("announcing-behind", Risk), ("public-cluster", Advice)];

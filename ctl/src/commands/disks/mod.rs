@@ -64,6 +64,10 @@ pub enum DisksCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Give up the blocks that came with the disks of an earlier peer, and that no pin of this peer needs.
+    ///
+    /// They may be the only copies of content that the pinset lacks, or of lost pins. Garbage collection then deletes them.
+    DropInherited,
 }
 
 pub async fn run(global: &Global, client: &Client, command: DisksCommand) -> Outcome {
@@ -110,6 +114,10 @@ pub async fn run(global: &Global, client: &Client, command: DisksCommand) -> Out
                 return Err(Failure::local("moving the index", why));
             }
             print(encoding, &moving, &format!("the index is in {}", moving.folder))
+        }
+        DisksCommand::DropInherited => {
+            let reply = change(client, Change::DropInherited(true), false).await?;
+            print(encoding, &reply, "the inherited blocks are garbage now; `ctl ipfs gc` frees their space")
         }
     }
 }

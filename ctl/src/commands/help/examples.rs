@@ -61,6 +61,7 @@ const EXAMPLES: &[&str] = &[
     "ctl disks add /mnt/c",
     "ctl disks rm /mnt/a",
     "ctl disks move-index /ssd/pinfold",
+    "ctl disks drop-inherited",
     "ctl peers ls",
     "ctl peers add <peer-id> /ip4/192.0.2.7/tcp/9096",
     "ctl peers connect 192.0.2.7 192.0.2.8",

@@ -189,3 +189,62 @@ async fn a_replacement_takes_a_disk_that_is_mounted_after_its_join() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disks_without_their_index_keep_the_blocks_of_unknown_pins_until_an_operator_drops_them() {
+    let (cluster, root) = (start(3, "1h").await, tempfile::tempdir().unwrap());
+    let [first, second] = ["first", "second"].map(|name| root.path().join(name));
+    give_disks(&cluster.peer(2).folder, &[text(&first), text(&second)]).await;
+    let cid = upload_to(&cluster, &[2], 1).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--no-status", &cid]).await;
+    cluster.ctl_prints(0, &["peers", "rm", "--force", "peer2"]).await;
+    let invitation = invite(&cluster, &[]).await;
+    let new = Machine::init(&["--join", &invitation, "--data", text(&first), "--data", text(&second)]).await;
+    let _running = new.start();
+    let is_stored = || stored::is_on_disk(&first, 1) || stored::is_on_disk(&second, 1);
+    let collect = || eventually("a collection", || async { ctl(&new.folder, &["ipfs", "gc", "--local"]).await.0 == 0 });
+
+    eventually("the advice", || async { cluster.run_ctl(0, &["health"]).await.1.contains("earlier peer") }).await;
+    collect().await;
+    assert!(is_stored());
+
+    ctl_prints(&new.folder, &["disks", "drop-inherited"]).await;
+    collect().await;
+    assert!(!is_stored());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_waits_to_join_lists_and_adds_disks() {
+    let (cluster, root) = (start(1, "1h").await, tempfile::tempdir().unwrap());
+    let [first, second, third] = ["first", "second", "third"].map(|name| root.path().join(name));
+    let invitation = invite(&cluster, &[]).await;
+    let new = Machine::init(&["--join", &invitation, "--data", text(&first), "--data", text(&second)]).await;
+    cluster.peer(0).kill().await;
+    let _running = new.start();
+
+    eventually("the list", || async { ctl(&new.folder, &["disks", "ls"]).await.1.contains("working") }).await;
+    ctl_prints(&new.folder, &["disks", "add", text(&third)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_index_of_a_member_is_refused_and_its_only_disk_is_taken_alone_and_with_a_warning() {
+    let (cluster, root) = (start(3, "1h").await, tempfile::tempdir().unwrap());
+    let [data, index, other] = ["data", "index", "other"].map(|name| root.path().join(name));
+    give_disks(&cluster.peer(1).folder, &[text(&data)]).await;
+    ctl_prints(&cluster.peer(1).folder, &["disks", "move-index", text(&index)]).await;
+    upload_to(&cluster, &[2], 1).await;
+    let invitation = invite(&cluster, &[]).await;
+    for peer in [1, 2] {
+        cluster.peer(peer).service(ServiceKind::Connector).unwrap().stop().await;
+    }
+    let only = cluster.peer(2).folder.join("ipfs");
+
+    for (disks, code) in [(vec![&index], 1), (vec![&only, &other], 1), (vec![&only], 0)] {
+        let mut init = vec!["init", "--ipfs=embedded", "--offline", "--join", &invitation];
+        init.extend(disks.iter().flat_map(|disk| ["--data", text(disk)]));
+        let (exit, notes) = ctl(&root.path().join("new"), &init).await;
+        assert!(exit == code && notes.contains("has content of the member"), "{disks:?}: {notes}");
+    }
+}
