@@ -94,6 +94,11 @@ impl Collector {
             return Ok((String::new(), self.tracker.node.gc(self.keep_for_operator().await?.roots)));
         };
         self.keep_for_operator().await?;
+        if node.store().keeps_inherited().await.map_err(NodeError::from)? {
+            let why = "gc: removed nothing, because the garbage may be the only copy of an earlier peer's content; if nobody \
+                needs that, run `ctl disks drop-inherited` on this peer";
+            return Err(Error::rejected(why).into());
+        }
         // On a full disk, the collection must free some space first.
         let (note, failure) = match self.release_kept().await {
             Ok(note) => (note, None),

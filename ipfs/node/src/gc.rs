@@ -54,8 +54,6 @@ fn retention(inner: &Inner, extra: Duration) -> Cutoff {
 pub async fn is_due(inner: &Inner) -> Result<bool> {
     let store = &inner.store;
     store.release_dropped().await?;
-    // This also tells the store how much of its garbage counts as free space.
-    store.keeps_inherited().await?;
     if store.adoption().is_some() {
         return Ok(false);
     }

@@ -23,6 +23,8 @@ pub struct Label {
     pub store: i64,
     pub peer: String,
     pub cluster: String,
+    /// Whether its store keeps blocks of an earlier peer. The index records that too, but may get lost.
+    pub has_inherited: bool,
 }
 
 /// A random number above 0.
@@ -52,7 +54,7 @@ pub fn owner_of_index(folder: &Path) -> Option<PeerId> {
 impl Label {
     /// For a disk that any peer may take.
     pub fn blank() -> Label {
-        Label { disk: new_id(), store: 0, peer: String::new(), cluster: String::new() }
+        Label { disk: new_id(), store: 0, peer: String::new(), cluster: String::new(), has_inherited: false }
     }
 
     /// `None` if the folder has no label, or a damaged one.
@@ -70,8 +72,9 @@ impl Label {
     }
 
     fn text(&self) -> String {
-        let Label { disk, store, peer, cluster } = self;
-        format!("disk: {}\nstore: {}\npeer: {peer}\ncluster: {cluster}\n", id_text(*disk), id_text(*store))
+        let Label { disk, store, peer, cluster, has_inherited } = self;
+        let (disk, store) = (id_text(*disk), id_text(*store));
+        format!("disk: {disk}\nstore: {store}\npeer: {peer}\ncluster: {cluster}\ninherited: {has_inherited}\n")
     }
 
     fn parse(text: &str) -> Option<Label> {
@@ -82,6 +85,7 @@ impl Label {
             store: number("store")?,
             peer: field("peer")?.to_owned(),
             cluster: field("cluster")?.to_owned(),
+            has_inherited: field("inherited") == Some("true"),
         })
     }
 }

@@ -17,6 +17,7 @@ const MUCH_LARGER: u64 = 4;
 /// From this share of the storage limit on, kept uploads are in danger.
 const NEARLY_FULL_PERCENT: u64 = 75;
 /// Kind of the finding that an IPFS node will soon be full.
+pub const INHERITED: &str = "inherited";
 pub const NEARLY_FULL: &str = "nearly-full";
 /// From this share of its space on, a peer is reported as nearly full.
 const WARNING_PERCENT: u64 = 85;
@@ -134,9 +135,9 @@ fn inherited(name: &str, node: &NodeSettingsReply) -> Option<Finding> {
     let size = size_text(node.inherited_bytes);
     let finding = Finding::new(
         Severity::Advice,
-        "inherited",
-        format!("{name} keeps up to {size} from the disks of an earlier peer that none of its pins needs."),
-        "The list of that peer's pins was lost with its index, so these blocks may be only copies.",
+        INHERITED,
+        format!("{name} collects no garbage ({size}), because it has the disks of an earlier peer; see `ctl doctor`."),
+        "The list of that peer's pins was lost with its index, so the garbage may contain only copies.",
         format!(
             "Pin what you want to keep. When `ctl health` shows no lost pins, run `ctl disks drop-inherited` on {name}."
         ),

@@ -10,7 +10,7 @@ mod machine;
 mod network;
 mod services;
 
-pub use self::ipfs::NEARLY_FULL;
+pub use self::ipfs::{INHERITED, NEARLY_FULL};
 use crate::facts::{Exposure, Facts, OwnFacts};
 use crate::finding::{self, Finding, Severity};
 

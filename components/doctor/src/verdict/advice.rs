@@ -9,7 +9,7 @@ use pinfold_common::model::metric::PING;
 use super::{Verdict, alerts};
 use crate::facts::Facts;
 use crate::finding::Finding;
-use crate::troubles::NEARLY_FULL;
+use crate::troubles::{INHERITED, NEARLY_FULL};
 
 /// A rebalance helps if it leaves the peers at most this full.
 const BALANCED_PERCENT: u64 = 80;
@@ -21,11 +21,16 @@ pub fn complete(facts: &Facts, verdict: &mut Verdict) {
         .iter()
         .filter(|(_, finding)| ["manual-collection", "unpinned"].contains(&finding.kind.as_str()));
     let with_garbage: Vec<PeerId> = manual.filter_map(|(_, finding)| finding.peer).collect();
+    let inherited = verdict.findings.iter().map(|(_, finding)| finding).filter(|finding| finding.kind == INHERITED);
+    let inherited: Vec<Finding> = inherited.cloned().collect();
     for (_, finding) in &mut verdict.findings {
         let Some(peer) = finding.peer else { continue };
         let is_alert = |subject: &str| finding.kind == alerts::KIND && finding.subject == subject;
         if is_alert(FULL) || finding.kind == NEARLY_FULL {
-            advise_room(facts, peer, with_garbage.contains(&peer), finding);
+            match inherited.iter().find(|kept| kept.peer == Some(peer)) {
+                Some(kept) => finding.action.clone_from(&kept.action),
+                None => advise_room(facts, peer, with_garbage.contains(&peer), finding),
+            }
         } else if is_alert(PING) && facts.own.monitored(&peer).is_none_or(|verdict| !verdict.alive) {
             finding.action = if is_maintained.contains(&peer) {
                 format!("Start {} before its maintenance ends.", facts.own.name_of(&peer))

@@ -516,6 +516,14 @@ fn a_nearly_full_peer_is_advice_that_depends_on_the_room_of_the_others() {
 }
 
 #[test]
+fn a_nearly_full_peer_with_inherited_blocks_is_told_to_drop_these_first() {
+    let node =
+        NodeSettingsReply { storage_max_bytes: 1000, repo_size_bytes: 900, inherited_bytes: 500, ..Default::default() };
+    let findings = judged(|facts| *facts.node_settings() = node.clone()).into_findings();
+    assert!(findings.len() == 2 && findings.iter().all(|one| one.action.contains("drop-inherited")), "{findings:?}");
+}
+
+#[test]
 fn a_new_peer_can_relieve_two_full_ones() {
     let finding = expect(&[("nearly-full", Advice)], |facts| {
         *facts.node_settings() =

@@ -66,7 +66,7 @@ pub enum DisksCommand {
     },
     /// Give up the blocks that came with the disks of an earlier peer, and that no pin of this peer needs.
     ///
-    /// They may be the only copies of content that the pinset lacks, or of lost pins. Garbage collection then deletes them.
+    /// They may be the only copies of content that the pinset lacks, or of lost pins. Until then, the peer collects no garbage.
     DropInherited,
 }
 

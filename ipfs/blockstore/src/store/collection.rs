@@ -21,8 +21,6 @@ use crate::{Result, StoreError, places, reserve};
 const RESCUE_HOLD: i64 = 7 * 24 * 3600;
 /// The key in the table `meta` of the running time at which that ends.
 const HELD_UNTIL: &str = "rescued_until";
-/// The key in the table `meta` that is 1 if rescued blocks may be those of an earlier peer, whose pins are unknown.
-const INHERITED: &str = "inherited";
 /// Number of removed blocks at which a collection erases them before it goes on.
 const MAX_UNERASED_BLOCKS: usize = 16 * 1024;
 
@@ -92,8 +90,8 @@ impl Store {
     pub async fn has_garbage(&self, cutoff: Cutoff, rescued: Rescued) -> Result<bool> {
         let work = async {
             let mut connection = self.shared.database.readers.acquire().await?;
-            let has_expired = self.shared.have_rescued_expired(&mut connection, rescued).await?;
-            let query = sqlx::query(garbage!("id")).bind(cutoff.time(self.running_time())).bind(has_expired).bind(1);
+            let (until, has_expired) = self.shared.due_garbage(&mut connection, cutoff, rescued).await?;
+            let query = sqlx::query(garbage!("id")).bind(until).bind(has_expired).bind(1);
             Ok(query.fetch_optional(&mut *connection).await?.is_some())
         };
         self.shared.run("look for garbage", work).await
@@ -101,23 +99,8 @@ impl Store {
 
     /// Whether a rebuild has found blocks that no pin has needed since, or parts of packs that it cannot read.
     pub async fn has_rescued(&self) -> Result<bool> {
-        let query = "SELECT EXISTS (SELECT 1 FROM blocks INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at = ?)
-            OR EXISTS (SELECT 1 FROM packs WHERE state = 3)";
-        let query = sqlx::query_scalar(query).bind(RESCUED_AT).fetch_one(&self.shared.database.readers);
-        self.shared.run("look for garbage", query).await
-    }
-
-    /// Whether blocks from the disks of an earlier peer stay, although no pin or hold needs them.
-    pub async fn keeps_inherited(&self) -> Result<bool> {
-        let keeps = self.mark(INHERITED).await? != 0 && self.has_rescued().await?;
-        self.shared.reclaiming.keeps_inherited.store(keeps, Ordering::Relaxed);
-        Ok(keeps)
-    }
-
-    /// Lets the inherited blocks go like those of a rebuild.
-    pub async fn drop_inherited(&self) -> Result<()> {
-        self.set_mark(INHERITED, 0).await?;
-        self.keeps_inherited().await.map(drop)
+        let work = async { has_rescued(&mut *self.shared.database.readers.acquire().await?).await };
+        self.shared.run("look for garbage", work).await
     }
 
     /// Lets the week begin again for which rescued blocks stay.
@@ -193,22 +176,29 @@ impl Shared {
         set(connection, HELD_UNTIL, now + RESCUE_HOLD).await
     }
 
-    /// Call this before the store takes over a disk of another peer that its index does not know.
-    pub(super) async fn hold_inherited(&self) -> sqlx::Result<()> {
-        set(&mut *self.database.writer.acquire().await?, INHERITED, 1).await?;
-        self.database.sync().await
-    }
-
-    async fn have_rescued_expired(&self, connection: &mut SqliteConnection, rescued: Rescued) -> sqlx::Result<bool> {
-        if setting(connection, INHERITED).await? != 0 {
-            return Ok(false);
+    /// Returns the latest time of the garbage that may go, and whether rescued blocks may go.
+    async fn due_garbage(
+        &self,
+        connection: &mut SqliteConnection,
+        cutoff: Cutoff,
+        rescued: Rescued,
+    ) -> sqlx::Result<(i64, bool)> {
+        if self.keeps_inherited(connection).await? {
+            return Ok((PURGED_AT, false));
         }
-        Ok(match rescued {
+        let have_rescued_expired = match rescued {
             Rescued::Release => true,
             Rescued::Expire => setting(connection, HELD_UNTIL).await? <= self.clock.time(),
             Rescued::Keep => false,
-        })
+        };
+        Ok((cutoff.time(self.clock.time()), have_rescued_expired))
     }
+}
+
+pub(super) async fn has_rescued(connection: &mut SqliteConnection) -> sqlx::Result<bool> {
+    let query = "SELECT EXISTS (SELECT 1 FROM blocks INDEXED BY garbage WHERE holds = 0 AND size IS NOT NULL AND released_at = ?)
+        OR EXISTS (SELECT 1 FROM packs WHERE state = 3)";
+    sqlx::query_scalar(query).bind(RESCUED_AT).fetch_one(connection).await
 }
 
 async fn step(
@@ -245,8 +235,8 @@ async fn step(
         ),
         ")"
     );
-    let has_expired = shared.have_rescued_expired(&mut writing, rescued).await?;
-    let query = sqlx::query_scalar(garbage).bind(cutoff.time(shared.clock.time())).bind(has_expired).bind(limit);
+    let (until, has_expired) = shared.due_garbage(&mut writing, cutoff, rescued).await?;
+    let query = sqlx::query_scalar(garbage).bind(until).bind(has_expired).bind(limit);
     let rows: String = query.fetch_one(&mut *writing).await?;
 
     let mut ids = Vec::new();

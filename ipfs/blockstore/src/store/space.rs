@@ -30,11 +30,17 @@ pub(super) async fn read_totals(connection: &mut SqliteConnection) -> sqlx::Resu
 pub(super) struct Reclaiming {
     /// Whether somebody removes garbage when [`Store::wait_for_shortage`] returns.
     is_enabled: AtomicBool,
-    /// Whether an unknown part of the garbage stays; see [`Store::keeps_inherited`].
+    /// Whether the garbage stays anyway; see [`Store::keeps_inherited`].
     pub keeps_inherited: AtomicBool,
     is_needed: Notify,
     /// The space that waiting blocks need.
     wanted_bytes: AtomicU64,
+}
+
+impl Reclaiming {
+    fn is_running(&self) -> bool {
+        self.is_enabled.load(Ordering::Relaxed) && !self.keeps_inherited.load(Ordering::Relaxed)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +91,7 @@ impl Store {
     /// itself now.
     pub fn lack(&self, bytes: u64) -> Option<u64> {
         let usage = self.usage();
-        let is_reclaiming = self.shared.reclaiming.is_enabled.load(Ordering::Relaxed);
+        let is_reclaiming = self.shared.reclaiming.is_running();
         is_reclaiming.then(|| bytes.saturating_sub(usage.free_bytes().saturating_add(usage.garbage_bytes)))
     }
 }
@@ -113,9 +119,7 @@ impl Shared {
         let max_bytes = self.options.storage_max_bytes.unwrap_or(share_bytes);
 
         let garbage_bytes = if adoption.is_some() { 0 } else { totals.garbage_bytes.min(bytes) };
-        let Reclaiming { is_enabled, keeps_inherited, .. } = &self.reclaiming;
-        let is_reclaimable = is_enabled.load(Ordering::Relaxed) && !keeps_inherited.load(Ordering::Relaxed);
-        let reclaimable_bytes = if is_reclaimable { garbage_bytes } else { 0 };
+        let reclaimable_bytes = if self.reclaiming.is_running() { garbage_bytes } else { 0 };
         Usage { blocks, bytes, max_bytes, garbage_bytes, reclaimable_bytes, disk }
     }
 
@@ -161,8 +165,7 @@ impl Shared {
         loop {
             let queued = self.queued_bytes();
             let usage = self.usage();
-            let is_enabled = self.reclaiming.is_enabled.load(Ordering::Relaxed);
-            let can_reclaim = is_enabled && usage.garbage_bytes > 0;
+            let can_reclaim = self.reclaiming.is_running() && usage.garbage_bytes > 0;
             let has_to_wait = can_reclaim && usage.free_bytes() < queued && began.elapsed() < RECLAIM_DEADLINE;
             self.reclaiming.wanted_bytes.store(if has_to_wait { queued } else { 0 }, Ordering::Relaxed);
             if can_reclaim && self.shortage(&usage) > 0 {

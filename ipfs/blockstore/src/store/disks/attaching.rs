@@ -41,13 +41,9 @@ impl Shared {
         if let Some(why) = label.and_then(self.foreign_test()).filter(|_| !is_with_index) {
             return Err((Fault::Foreign, why));
         }
-        let is_inherited = |label: &Label| {
-            label.store != 0 && label.peer != self.options.peer && self.disks.by_id(label.disk).is_none()
-        };
-        if label.is_some_and(is_inherited) && !self.options.is_read_only {
-            self.hold_inherited()
-                .await
-                .map_err(|error| (Fault::Failing, format!("cannot write the index: {error}")))?;
+        if let Some(label) = label {
+            let protected = self.protect_if_inherited(label).await;
+            protected.map_err(|error| (Fault::Failing, format!("cannot write the index: {error}")))?;
         }
         let disk = self.identify(slot, &sighting, is_with_index)?;
         let before = disk.status();
@@ -193,13 +189,23 @@ impl Shared {
         let folder = disk.folder();
         let found = Label::read(&folder)?;
         let owner = self.disks.owner.lock().clone();
+        let has_inherited = owner.has_inherited;
         // Until this peer is in a cluster, the disk stays that of the earlier one.
         let (peer, cluster) = match found.clone().filter(|label| owner.cluster.is_empty() && !label.peer.is_empty()) {
             Some(label) => (label.peer, label.cluster),
             None => (self.options.peer.clone(), owner.cluster),
         };
-        let label = Label { disk: disk.id, store: owner.store, peer, cluster };
+        let label = Label { disk: disk.id, store: owner.store, peer, cluster, has_inherited };
         if found.as_ref() == Some(&label) { Ok(()) } else { label.write(&folder) }
+    }
+
+    pub(super) async fn relabel_all(self: &Arc<Self>) {
+        if self.options.is_read_only {
+            return;
+        }
+        for disk in self.disks.all().iter().filter(|disk| disk.get(|status| status.is_writable())) {
+            self.relabel(disk).await;
+        }
     }
 
     async fn relabel(self: &Arc<Self>, disk: &Arc<DataDisk>) {
@@ -270,11 +276,6 @@ impl Store {
     /// Names this cluster in the labels of the disks.
     pub async fn set_cluster(&self, cluster: &str) {
         cluster.clone_into(&mut self.shared.disks.owner.lock().cluster);
-        if self.shared.options.is_read_only {
-            return;
-        }
-        for disk in self.shared.disks.all().iter().filter(|disk| disk.get(|status| status.is_writable())) {
-            self.shared.relabel(disk).await;
-        }
+        self.shared.relabel_all().await;
     }
 }

@@ -5,6 +5,7 @@ mod attaching;
 mod changing;
 mod choosing;
 mod evacuation;
+mod inherited;
 mod marking;
 mod reports;
 mod watching;
@@ -38,6 +39,7 @@ struct Owner {
     store: i64,
     /// Empty while it is unknown.
     cluster: String,
+    has_inherited: bool,
 }
 
 #[derive(Default)]
@@ -125,6 +127,7 @@ impl Shared {
     async fn load_disks(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
         type Columns = (i64, String, String, u8, bool, bool, i64, u64);
         self.disks.owner.lock().store = setting(connection, STORE_ID).await?;
+        self.disks.owner.lock().has_inherited = setting(connection, inherited::INHERITED).await? != 0;
         let rows: Vec<Columns> = sqlx::query_as("SELECT * FROM disks").fetch_all(&mut *connection).await?;
         for (id, slot, mount_point, leaving, has_files, has_orphans, refill_at, errors) in rows {
             let leaving = [Leaving::WhenMoved, Leaving::InAnyCase].into_iter().find(|known| *known as u8 == leaving);

@@ -299,14 +299,37 @@ async fn a_lost_index_or_label_costs_no_block() {
     assert_eq!(owner(), "own", "the heir may never join");
     store.set_cluster("cluster").await;
     assert_eq!(owner(), "heir");
+}
 
+#[tokio::test]
+async fn inherited_blocks_outlast_a_pin_and_a_rebuild_until_they_are_dropped() {
+    let machine = Machine::new(2);
+    let store = machine.open().await;
+    let blocks = one_on_each(&machine, &store).await;
+    assert!(store.drop_inherited().await.is_err());
+    store.close().await;
+    let rebuild = async || {
+        fs::remove_dir_all(machine.root.path().join("index")).unwrap();
+        let predecessors = Predecessors::new(|owner| owner.peer == "own");
+        let store = Store::open(Options { peer: "heir".to_owned(), predecessors, ..machine.options() }).await.unwrap();
+        adopt(&store).await;
+        store.set_cluster("cluster").await;
+        store
+    };
+    rebuild().await.close().await;
+    let store = rebuild().await;
     store.set_reclaiming(true);
+    fetch(&store, &blocks[0]).await;
+    store.pin_removed(blocks[0][0].cid()).await.unwrap();
+    store.settle().await.unwrap();
     let collect_all =
         async || store.collect(Cutoff::Age(0), Rescued::Release, 100, u64::MAX).await.unwrap().removed.len();
-    assert_eq!(collect_all().await, 0, "nobody knows the pins of the earlier peer");
-    assert!(store.keeps_inherited().await.unwrap() && store.usage().reclaimable_bytes == 0);
+
+    assert_eq!((collect_all().await, store.usage().reclaimable_bytes), (0, 0));
+
     store.drop_inherited().await.unwrap();
-    assert_eq!(collect_all().await, blocks.len());
+    assert_eq!(collect_all().await, blocks.concat().len());
+    assert!(!Label::read(&machine.disks[0]).unwrap().unwrap().has_inherited);
 }
 
 #[tokio::test]

@@ -1,0 +1,59 @@
+//! Protects the content of disks that come from an earlier peer without their index. Nobody knows the pins of that peer, and
+//! any block may belong to one of them, so only purges delete something until an operator ends the protection.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use pinfold_base::disk_label::Label;
+use sqlx::SqliteConnection;
+
+use crate::database::{set, setting};
+use crate::store::collection::has_rescued;
+use crate::store::{Shared, Store};
+use crate::{Result, StoreError};
+
+/// The key in the table `meta` that is 1 while the protection lasts.
+pub(super) const INHERITED: &str = "inherited";
+
+impl Shared {
+    /// Call this before a disk is taken into use.
+    pub(super) async fn protect_if_inherited(self: &Arc<Self>, label: &Label) -> sqlx::Result<()> {
+        let is_inherited = label.has_inherited || (label.store != 0 && label.peer != self.options.peer);
+        if !is_inherited || self.disks.by_id(label.disk).is_some() || self.options.is_read_only {
+            return Ok(());
+        }
+        self.set_inherited(true).await
+    }
+
+    async fn set_inherited(self: &Arc<Self>, has_inherited: bool) -> sqlx::Result<()> {
+        set(&mut *self.database.writer.acquire().await?, INHERITED, has_inherited.into()).await?;
+        self.database.sync().await?;
+        self.disks.owner.lock().has_inherited = has_inherited;
+        self.relabel_all().await;
+        Ok(())
+    }
+
+    /// Nothing is left to protect while pins and holds need all rescued blocks.
+    pub(in crate::store) async fn keeps_inherited(&self, connection: &mut SqliteConnection) -> sqlx::Result<bool> {
+        let keeps = setting(connection, INHERITED).await? != 0 && has_rescued(connection).await?;
+        self.reclaiming.keeps_inherited.store(keeps, Ordering::Relaxed);
+        Ok(keeps)
+    }
+}
+
+impl Store {
+    /// Whether all garbage stays, because it may be the content of an earlier peer.
+    pub async fn keeps_inherited(&self) -> Result<bool> {
+        let work = async { self.shared.keeps_inherited(&mut *self.shared.database.readers.acquire().await?).await };
+        self.shared.run("look for garbage", work).await
+    }
+
+    /// Lets the inherited blocks go like those of a rebuild.
+    pub async fn drop_inherited(&self) -> Result<()> {
+        if self.mark(INHERITED).await? == 0 {
+            return Err(StoreError::Refused("this peer keeps no blocks of an earlier peer".to_owned()));
+        }
+        self.shared.run("write the index", self.shared.set_inherited(false)).await?;
+        self.keeps_inherited().await.map(drop)
+    }
+}
