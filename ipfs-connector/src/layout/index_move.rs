@@ -290,6 +290,10 @@ fn clear_source(index: &Path, disks: &[PathBuf]) -> io::Result<()> {
 /// Deletes the copy of a move that has failed, or was interrupted.
 fn clear_incomplete_copy(index: &Path) -> io::Result<()> {
     let Some(target) = read_path(&index.join(INTENT)) else { return Ok(()) };
+    // Its disk may only be unmounted.
+    if !target.join(MARK).exists() {
+        return Ok(());
+    }
     if is_unused_copy(&target) && read_path(&target.join(MARK)).as_deref() == Some(index) {
         delete_index(&target)?;
         fs::remove_file(target.join(MARK))?;
@@ -354,6 +358,11 @@ mod tests {
             if is_used {
                 fs::write(new.join("lock"), "1").unwrap();
             }
+
+            let aside = root.path().join("aside");
+            fs::rename(&new, &aside).unwrap();
+            clear_incomplete_copy(&old).unwrap();
+            fs::rename(&aside, &new).unwrap();
 
             clear_incomplete_copy(&old).unwrap();
 
