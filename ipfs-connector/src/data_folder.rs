@@ -33,6 +33,8 @@ struct Record {
     used: Vec<UsedFolder>,
     /// The ID of this peer, once it has been a member with all its disks. It then takes over only its predecessor's.
     settled_as: String,
+    /// The peers whose disks it has taken over.
+    earlier_owners: Vec<String>,
     /// The Unix time at which a new store last took the place of one with blocks; 0: never.
     emptied_seconds: i64,
 }
@@ -124,8 +126,12 @@ impl DataFolder {
     pub fn predecessors(&self) -> Predecessors {
         let folder = self.clone();
         Predecessors::new(move |DiskOwner { peer, is_related }| {
-            // A disk may have been absent while the machine was replaced twice.
-            folder.may_use_disks_of(peer) || (is_related && folder.is_removed(peer))
+            let may_use = folder.may_use_disks_of(peer);
+            if may_use && !folder.record.lock().earlier_owners.iter().any(|known| known == peer) {
+                // If this fails, further disks of that peer are refused later, which loses nothing.
+                let _ = folder.change(|record| record.earlier_owners.push(peer.to_owned()));
+            }
+            may_use || (is_related && folder.is_earlier_owner(peer))
         })
     }
 
@@ -145,10 +151,12 @@ impl DataFolder {
         (cluster_id == peerset.cluster_id && has(&self.peer_id)).then(|| has(peer))
     }
 
-    /// That a peer is no member says less, because this peer may have missed its join.
-    fn is_removed(&self, peer: &str) -> bool {
-        let removed = &self.peers.current().peerset.removed;
-        self.is_member(peer) == Some(false) && removed.iter().any(|info| info.peer_id.to_string() == peer)
+    /// Whether the peer of a related store has had the disks before this one. A peer that is merely no member may be an heir
+    /// whose join this peer has missed.
+    fn is_earlier_owner(&self, peer: &str) -> bool {
+        let is_removed = self.peers.current().peerset.removed.iter().any(|info| info.peer_id.to_string() == peer);
+        let is_recorded = self.record.lock().earlier_owners.iter().any(|known| known == peer);
+        (is_removed || is_recorded) && self.is_member(peer) == Some(false)
     }
 
     /// The cluster admits a replacement only if it has the content, so that uses the disks of its predecessor before.
@@ -180,7 +188,9 @@ impl DataFolder {
         } else {
             // A peer of an earlier release has had blocks, but is not recorded as settled.
             let has_had_blocks = !self.record.lock().used.is_empty() && label.peer != self.peer_id;
-            !has_index && (has_had_blocks || !self.may_use_disks_of(&label.peer))
+            // Beside other disks, the index would move away from its owner.
+            let stays_whole = has_index && self.layout.disks().len() <= 1;
+            (!has_index && has_had_blocks) || (!stays_whole && !self.may_use_disks_of(&label.peer))
         };
         is_wrong
             .then(|| format!("{} has a data disk of {}, and no index of this peer; {advice}", self.path, label.peer))
@@ -320,11 +330,16 @@ mod tests {
 
         Member { cluster_id: vec![1], ..Member::default() }.save(root.path()).unwrap();
         assert_eq!(usable(), [true, true, true, false]);
+        let of_lost_cluster = PeerId::random();
+        assert!(includes(of_lost_cluster, false));
 
         folder.change(|record| record.settled_as = own.to_string()).unwrap();
         assert_eq!(usable(), [true, true, false, false]);
         let unknown = PeerId::random();
-        assert_eq!([gone, member, unknown].map(|peer| includes(peer, true)), [true, false, false]);
+        assert_eq!(
+            [gone, of_lost_cluster, member, unknown].map(|peer| includes(peer, true)),
+            [true, true, false, false]
+        );
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use ipfs_node::EmbeddedNode;
 use ipfs_node::disks::Leaving;
 use pinfold_common::ids::{MAX_PATH_BYTES, shorten};
+use pinfold_common::machine::member::Member;
 use pinfold_common::model::content_backups::new_disk_command;
 use pinfold_common::model::disks;
 use pinfold_common::model::phrases::count;
@@ -29,7 +30,13 @@ impl Layout {
                 moving.target.display()
             )));
         }
-        match request.change.ok_or_else(|| Error::invalid("change: must be set"))? {
+        let change = request.change.ok_or_else(|| Error::invalid("change: must be set"))?;
+        // The disks and the index may still be those of a member, which gets them back if this peer never joins.
+        let has_joined = Member::load(&self.peer_folder)?.is_some_and(|member| !member.cluster_id.is_empty());
+        if !has_joined && !matches!(change, Change::Add(_)) {
+            return Err(Error::rejected("the peer has not joined its cluster yet, so disks can only be added"));
+        }
+        match change {
             Change::Add(folder) => self.add(node?, &parse(&folder)?).await,
             Change::Remove(name) => self.remove(node?, &name, request.force).await,
             Change::DropInherited(_) => {

@@ -204,14 +204,13 @@ async fn disks_without_their_index_keep_the_blocks_of_unknown_pins_until_an_oper
     let new = Machine::init(&["--join", &invitation, "--data", text(&first), "--data", text(&second)]).await;
     let _running = new.start();
     let is_stored = || stored::is_on_disk(&first, 1) || stored::is_on_disk(&second, 1);
-    let collect = || eventually("a collection", || async { ctl(&new.folder, &["ipfs", "gc", "--local"]).await.0 == 0 });
 
     eventually("the advice", || async { cluster.run_ctl(0, &["health"]).await.1.contains("earlier peer") }).await;
-    collect().await;
+    assert!(ctl(&new.folder, &["ipfs", "gc", "--local"]).await.1.contains("drop-inherited"));
     assert!(is_stored());
 
     ctl_prints(&new.folder, &["disks", "drop-inherited"]).await;
-    collect().await;
+    ctl_prints(&new.folder, &["ipfs", "gc", "--local"]).await;
     assert!(!is_stored());
 }
 
@@ -226,6 +225,8 @@ async fn a_peer_that_waits_to_join_lists_and_adds_disks() {
 
     eventually("the list", || async { ctl(&new.folder, &["disks", "ls"]).await.1.contains("working") }).await;
     ctl_prints(&new.folder, &["disks", "add", text(&third)]).await;
+    let (code, notes) = ctl(&new.folder, &["disks", "move-index", text(&root.path().join("index"))]).await;
+    assert!(code == 2 && notes.contains("has not joined"), "{notes}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
