@@ -127,7 +127,8 @@ impl Operations {
             Some(Change::Add(folder)) => ("add a disk", folder.as_str()),
             Some(Change::Remove(disk)) => ("remove a disk", disk.as_str()),
             Some(Change::MoveIndex(folder)) => ("move the index", folder.as_str()),
-            Some(Change::DropInherited(_)) => ("drop inherited blocks", ""),
+            Some(Change::DropInherited(true)) => ("drop inherited blocks", ""),
+            Some(Change::DropInherited(false)) => return Err(Error::invalid("drop_inherited: must be true")),
             None => return Err(Error::invalid("change: must be set")),
         };
         let changing = async {
@@ -149,7 +150,11 @@ impl Operations {
 
     /// Refuses to give up a disk that cannot be read, and has the only copies of pins.
     async fn check_removal(&self, name: &str) -> Result<()> {
-        let own = self.cluster.member(&self.cluster.own)?;
+        let own = self.cluster.member(&self.cluster.own).map_err(|_| {
+            Error::rejected(
+                "the peer has not joined its cluster yet, or does not know its members; see `ctl health ready`",
+            )
+        })?;
         let listed = self.list_disks(&own).await?;
         // The connector explains what else is wrong.
         let disk = disks::find(&listed.disks, name).ok();

@@ -3,6 +3,8 @@
 use pinfold_common::disk_label::Label;
 use pinfold_common::security::invitation::Invitation;
 use pinfold_common::security::tls::ServiceKind;
+use pinfold_proto::types::DiskChange;
+use pinfold_proto::types::disk_change::Change;
 use pinfold_tests::needs::are_met;
 
 use super::super::{Machine, invite, wait_until_ready};
@@ -227,6 +229,18 @@ async fn a_peer_that_waits_to_join_lists_and_adds_disks() {
     ctl_prints(&new.folder, &["disks", "add", text(&third)]).await;
     let (code, notes) = ctl(&new.folder, &["disks", "move-index", text(&root.path().join("index"))]).await;
     assert!(code == 2 && notes.contains("has not joined"), "{notes}");
+    let (code, notes) = ctl(&new.folder, &["disks", "rm", text(&third)]).await;
+    assert!(code == 2 && notes.contains("has not joined"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_that_does_not_ask_to_drop_inherited_blocks_is_invalid() {
+    let cluster = start(1, "1h").await;
+    let request = DiskChange { change: Some(Change::DropInherited(false)), force: false };
+
+    let refusal = cluster.api(0).change_disks(request).await.unwrap_err();
+
+    assert!(refusal.message().contains("must be true"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
