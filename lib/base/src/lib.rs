@@ -21,6 +21,7 @@ pub mod key_set;
 pub mod memory;
 pub mod pace;
 mod pin_mode;
+mod privacy;
 pub mod query;
 pub mod server_address;
 pub mod shutdown;
@@ -34,6 +35,7 @@ pub mod worker;
 pub use error::{Code, Error, Result};
 pub use ids::{Cid, PeerId};
 pub use pin_mode::PinMode;
+pub use privacy::{Exposure, Privacy};
 
 /// Release version, for display. Whether peers are compatible depends on the version of their protocol.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
