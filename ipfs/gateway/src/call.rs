@@ -16,6 +16,7 @@ use super::format::RequestedFormat;
 use super::range::Part;
 use super::reply::{Failure, Reply};
 use super::{Shared, media_type};
+use crate::Denylist;
 
 /// By which rules content is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,9 +66,9 @@ impl Call<'_> {
     }
 
     /// Resolves the path of the request, and checks the CIDs on the way against the denylist.
-    pub async fn resolve(&self, shared: &Shared) -> Result<Resolved, Failure> {
+    pub async fn resolve(&self, denylist: &Denylist) -> Result<Resolved, Failure> {
         let resolved = self.find(&self.resource.segments).await?;
-        shared.denylist.check_cids(&resolved.roots)?;
+        denylist.check_cids(&resolved.roots)?;
         Ok(resolved)
     }
 

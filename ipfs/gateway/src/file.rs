@@ -9,7 +9,8 @@ use ipfs_unixfs::FileNode;
 use ipfs_unixfs::content::{ReadError, read_file};
 use pinfold_base::Cid;
 
-use super::Shared;
+use crate::compression::Compressor;
+
 use super::call::{Call, Hosting, header};
 use super::compression::{accepts_gzip, is_worthwhile};
 use super::escape::{Disposition, content_disposition};
@@ -29,7 +30,12 @@ pub struct File {
 }
 
 /// `reply` has the status and the headers for caches. A page that reports an error is always sent whole.
-pub async fn send(shared: &Shared, call: &Call<'_>, reply: Reply, file: File) -> Result<Reply, Failure> {
+pub async fn send(
+    compressor: Option<&Compressor>,
+    call: &Call<'_>,
+    reply: Reply,
+    file: File,
+) -> Result<Reply, Failure> {
     let size = file.node.size_bytes();
     let part = if reply.status_code() == StatusCode::OK { call.part(&reply, size) } else { Part::Whole };
     let (reply, range) = match part {
@@ -61,8 +67,8 @@ pub async fn send(shared: &Shared, call: &Call<'_>, reply: Reply, file: File) ->
         && reply.status_code() != StatusCode::PARTIAL_CONTENT
         && is_worthwhile(&media_type, size)
         && accepts_gzip(header(call.headers, "accept-encoding"));
-    if is_compressed {
-        if let Some(compressed) = shared.compressor.gzip(file.cid, body).await? {
+    if let Some(compressor) = compressor.filter(|_| is_compressed) {
+        if let Some(compressed) = compressor.gzip(file.cid, body).await? {
             let tag = format!("W/{}", reply.etag());
             return Ok(reply.with("content-encoding", "gzip").with("etag", &tag).body(call.hold(compressed)));
         }

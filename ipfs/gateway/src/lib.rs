@@ -4,7 +4,7 @@
 //! which peers have a block.
 //!
 //! [`address`] finds out which content a request names, and [`format`] which format the client wants. The modules
-//! `web`, `site`, `trustless` and `tar` create the responses.
+//! `web`, `site`, `trustless` and `tar` create the responses. A [`Download`] uses some of them for the API's port.
 
 mod absence;
 mod address;
@@ -12,6 +12,7 @@ mod call;
 mod compression;
 mod config;
 mod denylist;
+mod download;
 mod escape;
 mod etag;
 mod file;
@@ -48,6 +49,7 @@ use self::site::RuleCache;
 pub use config::Options;
 pub use denylist::Rules as DenylistRules;
 pub use denylist::{Denylist, check_denylists};
+pub use download::Download;
 pub use ipfs_network::names::{BY_DNS, Own};
 pub use node::{AnyBlockSource, Neighbour, Node, Search, Standing};
 

@@ -88,6 +88,10 @@ impl Reply {
         self.headers.get("content-type").is_some_and(|own| own == media_type)
     }
 
+    pub fn media_type(&self) -> &str {
+        self.headers.get("content-type").and_then(|own| own.to_str().ok()).unwrap_or_default()
+    }
+
     pub fn has_header(&self, name: &str) -> bool {
         self.headers.contains_key(name)
     }
@@ -111,9 +115,8 @@ impl Reply {
         self
     }
 
-    /// Adds the headers that all responses have. The response to a `HEAD` request has the same headers as that to a
-    /// `GET` request, but no body.
-    pub fn finish(self, method: &Method, extra: &[(HeaderName, HeaderValue)]) -> Response<Body> {
+    /// The response to a `HEAD` request has the same headers as that to a `GET` request, but no body.
+    pub fn into_response(self, method: &Method) -> Response<Body> {
         let length = match &self.body {
             Content::Whole(data) => Some(data.len() as u64),
             Content::Stream { length, .. } => *length,
@@ -135,6 +138,13 @@ impl Reply {
         if has_length && let Some(length) = length {
             headers.insert(CONTENT_LENGTH, length.into());
         }
+        response
+    }
+
+    /// The same with the headers that all responses of the gateway have.
+    pub fn finish(self, method: &Method, extra: &[(HeaderName, HeaderValue)]) -> Response<Body> {
+        let mut response = self.into_response(method);
+        let headers = response.headers_mut();
         for (name, value) in CORS {
             headers.entry(name).or_insert(HeaderValue::from_static(value));
         }

@@ -119,9 +119,12 @@ async fn dispatch(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
     let is_page = call.hosting == Hosting::Site && !call.requested.format.is_some_and(Format::is_verifiable);
     let reply = match call.requested.format {
         _ if is_page => site::answer(shared, call).await?,
-        Some(Format::Car) => trustless::car(shared, call).await?,
+        Some(Format::Car) => trustless::car(&shared.denylist, call).await?,
         Some(Format::Raw) => trustless::block(shared, call).await?,
-        Some(Format::Tar) => tar::archive(shared, call).await?,
+        Some(Format::Tar) => {
+            let resolved = call.resolve(&shared.denylist).await?;
+            tar::archive(call, &resolved, resolved.cid.to_string()).await?
+        }
         Some(Format::IpnsRecord) => {
             return Err(Failure::invalid("format=ipns-record: only paths that begin with /ipns/ have a record"));
         }

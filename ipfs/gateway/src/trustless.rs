@@ -12,10 +12,11 @@ use super::format::{CarOptions, Format};
 use super::range::Part;
 use super::reply::{Failure, Reply};
 use super::{Shared, etag};
+use crate::Denylist;
 
 /// Sends the data of a block.
 pub async fn block(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
-    let resolved = call.resolve(shared).await?;
+    let resolved = call.resolve(&shared.denylist).await?;
     if !resolved.remainder.is_empty() {
         return Err(Failure::new(StatusCode::NOT_IMPLEMENTED, "the path ends inside a block, not at a link"));
     }
@@ -53,9 +54,9 @@ pub fn part_of(reply: Reply, data: bytes::Bytes, call: &Call<'_>) -> Reply {
 }
 
 /// Sends a CAR file with the blocks that prove the path, and the requested blocks at the end of the path.
-pub async fn car(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
+pub async fn car(denylist: &Denylist, call: &Call<'_>) -> Result<Reply, Failure> {
     let options = CarOptions::parse(&call.query, &call.requested).map_err(Failure::invalid)?;
-    let resolved = call.resolve(shared).await?;
+    let resolved = call.resolve(denylist).await?;
     // The file also contains the blocks on the path from the root to the content, so its `ETag` must depend on the
     // root.
     let path = if resolved.cid == call.root { String::new() } else { format!(".{}", call.root) };

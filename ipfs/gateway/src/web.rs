@@ -76,7 +76,7 @@ async fn serve(shared: &Shared, call: &Call<'_>, resolved: Resolved, status: Sta
     match load(&call.blocks, &resolved.cid).await?.kind {
         EntityKind::File(node) => {
             let name = call.name_for_type().or_else(|| call.resource.segments.last().map(BString::to_string));
-            file::send(shared, call, reply, File { cid: resolved.cid, node, name }).await
+            file::send(Some(&shared.compressor), call, reply, File { cid: resolved.cid, node, name }).await
         }
         kind @ (EntityKind::Directory(_) | EntityKind::Shard(_)) => {
             directory(shared, call, reply, resolved, kind).await
@@ -137,7 +137,13 @@ async fn directory(
     if let Some(index) = find_index(shared, call, &call.resource.segments, resolved.cid).await? {
         return match load(&call.blocks, &index).await?.kind {
             EntityKind::File(node) => {
-                file::send(shared, call, reply, File { cid: index, node, name: Some(INDEX.to_owned()) }).await
+                file::send(
+                    Some(&shared.compressor),
+                    call,
+                    reply,
+                    File { cid: index, node, name: Some(INDEX.to_owned()) },
+                )
+                .await
             }
             EntityKind::Directory(_) | EntityKind::Shard(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => {
                 Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, "index.html is not a file"))
@@ -148,7 +154,18 @@ async fn directory(
 }
 
 async fn directory_page(call: &Call<'_>, resolved: &Resolved, kind: EntityKind) -> Result<Reply, Failure> {
-    let folder_bytes = call.resource.url().len();
+    let page = listing_page(&call.resource, &read_listing(call, resolved.cid, kind, call.resource.url().len()).await?);
+    let reply = Reply::html(StatusCode::OK, call.hold(page)).with("etag", &etag::directory_page(&resolved.cid));
+    Ok(call.cached_page(reply.with("x-ipfs-roots", &roots(resolved))))
+}
+
+/// `folder_bytes` is the length of what the link to each entry has besides its name.
+pub async fn read_listing(
+    call: &Call<'_>,
+    cid: Cid,
+    kind: EntityKind,
+    folder_bytes: usize,
+) -> Result<Listing, Failure> {
     let mut entries = Vec::new();
     let mut paths_bytes = 0;
     let mut is_cut = false;
@@ -170,9 +187,7 @@ async fn directory_page(call: &Call<'_>, resolved: &Resolved, kind: EntityKind) 
     entries.sort_by(|one, other| one.name.cmp(&other.name));
     find_folders(call, &mut entries).await;
 
-    let page = listing_page(&call.resource, &Listing { cid: resolved.cid, entries, is_cut });
-    let reply = Reply::html(StatusCode::OK, call.hold(page)).with("etag", &etag::directory_page(&resolved.cid));
-    Ok(call.cached_page(reply.with("x-ipfs-roots", &roots(resolved))))
+    Ok(Listing { cid, entries, is_cut })
 }
 
 /// Loads entries whose names do not reveal their kind, to find out which of them are folders.
@@ -310,5 +325,5 @@ async fn serve_rewritten(shared: &Shared, call: &Call<'_>, path: &str, status: S
     };
     let reply = Reply::new(status).with("etag", &tag).with("x-ipfs-roots", &roots(&resolved));
     let name = segments.last().map(BString::to_string);
-    file::send(shared, call, call.cached(reply), File { cid, node, name }).await
+    file::send(Some(&shared.compressor), call, call.cached(reply), File { cid, node, name }).await
 }

@@ -3,12 +3,14 @@
 mod directory;
 mod document;
 mod icon;
+mod shared_folder;
 
 use super::escape::html;
 
 pub use directory::{Entry, Listing, listing_page};
 pub use document::document_page;
 pub use icon::EntryKind;
+pub use shared_folder::shared_folder_page;
 
 /// Content security policy of generated pages. It is strict, because these pages contain names and texts from untrusted
 /// content.
