@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pinfold_common::config::File;
 use pinfold_common::memory::MemoryLimit;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::zone;
 use pinfold_common::security::identity::Identity;
 use pinfold_common::security::tls::{ServiceKind, Tls};
@@ -49,6 +50,8 @@ pub struct Config {
     pub proxy: Option<ProxyConfig>,
     /// Settings that must be equal on all peers. New peers get them with their invitation.
     pub shared_settings: Arc<[KeyValue]>,
+    /// That of new content, unless its user has another one.
+    pub default_privacy: Privacy,
 }
 
 /// The port of the IPFS proxy.
@@ -127,6 +130,7 @@ impl Config {
             refuses_forwarded_changes: file.bool("api.refuse_forwarded_changes")?,
             proxy: proxy(file, &rest, anonymous)?,
             shared_settings: file.shared_settings().into(),
+            default_privacy: Privacy::of(file.bool("cluster.private_by_default")?),
             rest,
         })
     }

@@ -264,6 +264,7 @@ impl Apis {
         let operations = operations.with_workers(config.content_backups.iter().map(|schedule| schedule.worker.clone()));
         let lists = Worker::in_one_step("lists", "pin");
         let operations = operations.with_workers([lists.clone()]).with_webhook(config.webhook.clone());
+        let operations = operations.with_default_privacy(config.default_privacy);
         let credentials = credentials_of(&config.rest);
         let pinning = config.pinning.as_ref().map(|(port, browsers)| {
             let access_control = access_control(&credentials_of(port), browsers);

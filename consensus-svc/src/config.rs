@@ -101,6 +101,8 @@ pub struct Config {
     pub follower_mode: bool,
     /// Whether this peer stores no content.
     pub is_witness: bool,
+    /// Whether this peer stores content, and does so in Kubo.
+    pub stores_in_kubo: bool,
     pub raft: RaftConfig,
     /// Maximum number of voters. Further members are learners.
     pub max_voters: usize,
@@ -200,6 +202,7 @@ impl Config {
             },
             follower_mode: file.bool("cluster.follower_mode")?,
             is_witness: file.bool("cluster.witness")?,
+            stores_in_kubo: file.string("ipfs.backend")? == "kubo" && !file.bool("cluster.witness")?,
             raft: raft_config(file)?,
             repin: repin_config(file)?,
             backup: StateBackupConfig {

@@ -8,7 +8,8 @@ use pinfold_proto::types::{ConfigureName, Following, MirrorPart, Name};
 use crate::harness::{Cluster, Peer, cid, request};
 
 async fn change(peer: &Peer, change: Change, as_read: Option<&Name>) -> Result<ChangeNameReply, Code> {
-    let call = ChangeNameCall { requester: None, change: Some(change), as_read: as_read.cloned() };
+    let call =
+        ChangeNameCall { requester: None, change: Some(change), as_read: as_read.cloned(), private_by_default: false };
     peer.names().change(call).await.map(tonic::Response::into_inner).map_err(|status| Error::from(status).code)
 }
 

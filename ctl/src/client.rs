@@ -28,6 +28,18 @@ impl Global {
         Ok(client)
     }
 
+    /// The URL of the API of the peer to which `client` is connected.
+    pub async fn api_url(&self, client: &Client) -> Outcome<String> {
+        let settings = settings(self)?;
+        let of_socket =
+            local_peers(self).first().filter(|_| client.host == "localhost").map(|folder| configured_hosts(folder));
+        let hosts = of_socket.and_then(Result::ok).unwrap_or_else(|| settings.hosts.clone());
+        let host = hosts.iter().find(|host| host.contains(&client.host)).or(hosts.first());
+        settings
+            .url_of(host.ok_or_else(|| Failure::local("finding the address of the API", "name it with --url"))?)
+            .await
+    }
+
     /// The folder of the peer that `--config` chooses. That of `ctl up` stands for its first peer.
     fn chosen_peer(&self) -> Option<PathBuf> {
         let folder = self.config.clone().filter(|_| !self.given.host && self.host == [DEFAULT_HOST])?;

@@ -168,10 +168,20 @@ impl ContentArg {
     }
 
     pub async fn resolve(&self, client: &Client) -> Outcome<ContentPath> {
+        Ok(self.resolve_with_meaning(client).await?.0)
+    }
+
+    pub async fn resolve_with_meaning(&self, client: &Client) -> Outcome<(ContentPath, Meaning)> {
         match self {
-            ContentArg::Path(path) => Ok(path.clone()),
-            ContentArg::Name(name) => Ok(self.find(client).await?.ok_or_else(|| name.not_found())?.0),
+            ContentArg::Path(path) => Ok((path.clone(), Meaning::Cid)),
+            ContentArg::Name(name) => self.find(client).await?.ok_or_else(|| name.not_found()),
         }
+    }
+
+    /// The text before the first slash, unless it is a CID.
+    pub fn first_part(&self) -> Option<&str> {
+        let ContentArg::Name(name) = self else { return None };
+        name.text.split('/').next()
     }
 
     /// The name by which a whole file or folder was asked for.

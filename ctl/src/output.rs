@@ -18,6 +18,7 @@ use pinfold_common::formats::json::{ErrorJson, IdJson, PinSource, PinWriter, Sta
 use pinfold_common::ids;
 use pinfold_common::machine::terminal::is_harmful;
 use pinfold_common::model::pin::{Pin, PinMode};
+use pinfold_common::model::privacy::is_private;
 use pinfold_common::model::status::{TrackerStatus, reason_name};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::{api, types};
@@ -244,7 +245,8 @@ pub fn print_pin(encoding: Encoding, pin: types::Pin, source: PinSource<'_>) -> 
             let size = pinfold_common::model::phrases::pin_size(&pin);
             let owners = pinfold_common::model::phrases::owners(&pin);
             let owners = if owners.is_empty() { owners } else { format!(" | Owners: {owners}") };
-            print(&format!("{} | Size: {size}{owners}\n", pin_text(&Pin::try_from(pin)?).trim_end()))
+            let privacy = if is_private(&pin) { " | Private" } else { "" };
+            print(&format!("{} | Size: {size}{owners}{privacy}\n", pin_text(&Pin::try_from(pin)?).trim_end()))
         }
     }
 }
@@ -372,6 +374,7 @@ mod tests {
             file_name: String::new(),
             measured: false,
             size_bytes: 0,
+            asks_network: false,
         };
         assert_eq!(
             pin_text(&pin),

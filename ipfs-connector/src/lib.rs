@@ -16,6 +16,7 @@
 //!   closes the node accordingly. `layout/` adds and removes further disks, and moves the index.
 //! - `node/`: the trait `IpfsNode`, the adapter of the embedded node, and the other peers as a source of blocks.
 //!   `kubo/` is the adapter of Kubo, and `health.rs` knows whether the node is up.
+//! - `privacy.rs`: makes the embedded node follow the privacy of pins and names.
 //! - `gateway/`: the port and the settings of the IPFS gateway.
 //! - `network/`: gives the IPFS network the content of the cluster. `choice.rs` picks who announces (pure).
 //! - `names/`: publishes the IPNS records of names, and looks up followed ones.
@@ -47,6 +48,7 @@ mod metric_help;
 mod names;
 mod network;
 pub mod node;
+mod privacy;
 mod program;
 mod providers;
 mod receiving;
@@ -64,6 +66,7 @@ pub use config::{Backend, Config};
 use data_folder::DataFolder;
 use disks::Disks;
 use freeing::{Collector, purges, reclaim};
+use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use ipfs_gateway::Denylist;
 use ipfs_network::Mode;
@@ -224,6 +227,9 @@ async fn run_with(
         node: node.clone(),
         consensus: consensus.clone(),
     });
+    let privacy = privacy::PrivacyFollower::new(tracker.clone());
+    let privacy_names = names.clone();
+    let privacy_interval = config.tracker.check_interval;
     let ipns = is_public.then(|| {
         let worker = Worker::in_one_step("ipns", "record").startable();
         names::publisher::Publisher { names, records, peers: peers.clone(), consensus, worker }
@@ -279,6 +285,7 @@ async fn run_with(
     let shared = grpc::Shared {
         tracker: tracker.clone(),
         uploads: receiving::Uploads::new(tracker.clone(), holds.clone(), shutdown.clone()),
+        privacy: privacy.clone(),
         collector: collector.clone(),
         changed_statuses: grpc::ChangedStatuses::default(),
         node: node.clone(),
@@ -318,8 +325,16 @@ async fn run_with(
             end.race(async { tokio::join!(tracker::lost_disks::follow(&tracker, &watched), tending) }).await;
         };
         tasks.spawn(essential("disks", following, stop()));
+        let (private, members, end) = (node.clone(), peers.clone(), stop());
+        let hiding = async move { end.race(privacy.run(&private, privacy_names, members, privacy_interval)).await };
+        tasks.spawn(essential("privacy", hiding.map(drop), stop()));
         let maintenance = maintain(node, collector, folder.clone(), data_folder, stop());
         tasks.spawn(essential("automatic collection", maintenance, stop()));
+    }
+    if node.capabilities().publishes_everything && !config.tracker.is_witness {
+        let (members, end) = (peers.clone(), stop());
+        let refusing = async move { end.race(privacy::refuse_beside_kubo(members)).await.unwrap_or(Ok(())) };
+        tasks.spawn(essential("privacy", refusing, stop()));
     }
     if let Some(network) = network {
         tasks.spawn(essential("IPFS network", network, stop()));

@@ -220,6 +220,7 @@ async fn with_node(
                 ..embedded
             };
             let node = EmbeddedNode::open(embedded, vec![others.clone()]).await?;
+            node.set_seal(ipfs_node::Seal::Starting);
             // A new folder is known to exist from now on.
             shutdown.race(surroundings.disks.try_all()).await;
             let names = gateway.is_some().then(names);

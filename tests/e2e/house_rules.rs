@@ -114,7 +114,7 @@ fn crates_depend_in_one_direction() {
             "ipfs-connector",
             with(&["components/transfer", "ipfs/blockstore", "ipfs/network", "ipfs/node", "ipfs/gateway"]),
         ),
-        ("api-gateway", with(&["components/backup", "components/transfer", "ipfs/site"])),
+        ("api-gateway", with(&["components/backup", "components/transfer", "ipfs/gateway", "ipfs/site"])),
         ("ctl", with(&["components/backup", "components/client"])),
         ("install", [with(&["ctl"]), SERVICES.to_vec()].concat()),
         ("examples/rust", vec!["components/client"]),
@@ -147,16 +147,18 @@ fn crates_depend_in_one_direction() {
 /// The public APIs must not use each other, so that an API can be added without changing the others.
 #[test]
 fn modules_of_the_gateway_depend_downwards() {
-    const SHARED: [&str; 4] = ["api::multipart", "api::pin_options", "api::pipeline", "api::revocation"];
+    const SHARED: [&str; 5] =
+        ["api::downloads", "api::multipart", "api::pin_options", "api::pipeline", "api::revocation"];
     let all = [&SHARED[..], &["auth", "cluster", "config", "operations"]].concat();
     let web = [&all[..], &["api::web"]].concat();
-    let allowed: [(&str, &[&str]); 15] = [
+    let allowed: [(&str, &[&str]); 16] = [
         ("api/web", &web),
         ("api/rest", &all),
         ("api/pinning", &all),
         ("api/proxy", &all),
         ("api/pipeline", &["api::revocation", "auth"]),
         ("api/grpc", &["api::revocation", "auth", "cluster", "operations"]),
+        ("api/downloads", &["operations"]),
         ("api/multipart", &["operations"]),
         ("api/pin_options", &[]),
         ("api/revocation", &[]),

@@ -6,6 +6,7 @@
 
 #[cfg(test)]
 mod description;
+mod downloads;
 mod grpc;
 mod multipart;
 mod pin_options;

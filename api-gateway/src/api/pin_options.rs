@@ -7,6 +7,7 @@ use multiaddr::{Multiaddr, Protocol};
 use pinfold_common::address::parse_multiaddr;
 use pinfold_common::formats::json::mode_from_name;
 use pinfold_common::ids::{parse_cid, parse_peer_id, shorten};
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::pin::{
     MAX_NAME_BYTES, MAX_ORIGINS, MAX_USER_ALLOCATIONS, PinMode, PinOptions, check_metadata,
 };
@@ -70,8 +71,18 @@ pub fn parse(query: &Query<'_>, now: Timestamp) -> Result<Options> {
         pin_update,
         expire_at,
         origins,
+        privacy: privacy(query)?,
     };
     Ok(Options { pin, mode, user_allocations })
+}
+
+/// Parses `private`. A value that is not understood is an error, because it could make content public.
+pub fn privacy(query: &Query<'_>) -> Result<Option<Privacy>> {
+    match query.pairs().find(|(name, _)| *name == "private") {
+        None => Ok(None),
+        Some((_, "")) => Err(Error::invalid("parameter private invalid: say private=true or private=false")),
+        Some(_) => Ok(Some(Privacy::of(query.flag("private", false)?))),
+    }
 }
 
 /// Parses `mode` and `max-depth`. Unlike IPFS Cluster, Pinfold does not ignore `max-depth`: -1 means recursive, and 0

@@ -83,7 +83,7 @@ fn refused(refusal: &Refusal, refuse: impl FnOnce(StatusCode, &str) -> Response<
 }
 
 /// Answers a request with `answer`, and adds the CORS headers that browsers need.
-async fn with_cors<F: Future<Output = Response<Body>>>(
+pub async fn with_cors<F: Future<Output = Response<Body>>>(
     cors: &Cors,
     request: Request<Body>,
     answer: impl Fn(Request<Body>) -> F,

@@ -21,6 +21,7 @@ use super::directory::Directory;
 use super::failure_log::FailureLog;
 use super::follower::Accounts;
 use super::header::{self, Denied, Presented};
+use super::links::Sealed;
 use super::links::{self, Issuer, Link};
 use super::user::{Login, Proof, User};
 use super::{passwords, sessions};
@@ -189,20 +190,28 @@ impl Credentials {
         found.ok_or(Denied::BadToken)
     }
 
-    /// Checks an upload link, and whether its issuer could still upload with the same credentials. The link may have expired.
-    pub async fn check_link(&self, text: &str, client: Option<IpAddr>) -> Result<Link> {
+    /// Checks a link, and whether its issuer could still issue it with the same credentials. The link may have expired.
+    pub async fn check_link<T: Sealed>(&self, text: &str, client: Option<IpAddr>) -> Result<Link<T>> {
         // The peer that has issued the link may be ahead of this one.
         if let Some(revision) = links::revision(text) {
             let _ = tokio::time::timeout(CATCH_UP_DEADLINE, self.accounts.wait_for(revision)).await;
         }
         let directory = self.accounts.current().ok_or_else(|| Error::unavailable("the peer is starting; try again"))?;
-        let opened = directory.session_key.as_ref().and_then(|key| links::open(key, text));
-        let (id, claims) = opened.ok_or_else(|| links::refused("is not valid"))?;
-        let user = match &claims.issuer {
+        let opened = directory.session_key.as_ref().and_then(|key| links::open::<T>(key, text));
+        let (id, claims) = opened.ok_or_else(|| links::refused::<T>("is not valid"))?;
+        let (issuer, generation) = claims.origin();
+        if generation != directory.link_generation(issuer.map_or("", |issuer| &issuer.name)) {
+            return Err(links::refused::<T>("has been ended by its issuer"));
+        }
+        let user = match issuer {
             None => (!self.has_users()).then_some(User::Anyone),
             Some(issuer) => self.login_of(issuer, &directory, client).map(|login| User::Named(Arc::new(login))),
         };
-        Ok(Link { id, claims, user: user.ok_or_else(|| links::refused("has ended with the login of its issuer"))? })
+        Ok(Link {
+            id,
+            claims,
+            user: user.ok_or_else(|| links::refused::<T>("has ended with the login of its issuer"))?,
+        })
     }
 
     fn login_of(&self, issuer: &Issuer, directory: &Directory, client: Option<IpAddr>) -> Option<Login> {

@@ -58,6 +58,12 @@ impl Directory {
         !self.accounts.users.is_empty()
     }
 
+    /// The links of a user are valid only while this number stays the same.
+    pub fn link_generation(&self, name: &str) -> u64 {
+        let user = self.accounts.users.iter().find(|user| user.name == name);
+        user.map_or(self.accounts.link_generation, |user| user.link_generation)
+    }
+
     pub fn user(&self, name: &str) -> Option<&Arc<Account>> {
         self.users.get(name)
     }

@@ -30,6 +30,7 @@ use pinfold_common::{Code, Error, Result};
 use pinfold_http::{BrowserPolicy, ClientAddress, Credential, Forwarded, Refusal as BrowserRefusal};
 
 pub use credentials::Credentials;
+pub use directory::Directory;
 pub use follower::Accounts;
 pub use header::{Denied, Presented};
 pub use outsiders::Outsiders;

@@ -30,6 +30,8 @@ fn user(name: &str, role: Role, password: &str) -> types::User {
         max_pins: None,
         quota_bytes: None,
         suspended: false,
+        default_privacy: 0,
+        link_generation: 0,
     }
 }
 

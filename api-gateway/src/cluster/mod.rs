@@ -7,6 +7,7 @@ pub mod fanout;
 mod last_allocation;
 mod names;
 mod pin_stream;
+pub mod private_cids;
 mod streams;
 
 use std::collections::HashMap;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pinfold_common::model::names::{self, NamesView};
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call, traced};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Error, Result};
@@ -38,22 +39,33 @@ impl Cluster {
         self.read_names(request).await?.names.pop().ok_or_else(|| Error::internal("the reply contains no name"))
     }
 
-    /// Returns the name as a change would leave it.
-    pub async fn rehearse_name(&self, requester: Option<Requester>, change: Change) -> Result<Name> {
-        let request = ChangeNameCall { requester, change: Some(change), as_read: None };
+    /// Returns the name as a change would leave it. `default` is the privacy of a new name.
+    pub async fn rehearse_name(&self, requester: Option<Requester>, change: Change, default: Privacy) -> Result<Name> {
+        let request =
+            ChangeNameCall { requester, change: Some(change), as_read: None, private_by_default: default.is_private() };
         let reply = call("change the name", DEADLINE, self.names().rehearse(traced(request))).await?;
         Ok(reply.name.unwrap_or_default())
     }
 
-    pub async fn change_name(&self, requester: Option<Requester>, change: Change) -> Result<Name> {
-        self.send_change(ChangeNameCall { requester, change: Some(change), as_read: None }).await
+    pub async fn change_name(&self, requester: Option<Requester>, change: Change, default: Privacy) -> Result<Name> {
+        self.send_change(ChangeNameCall {
+            requester,
+            change: Some(change),
+            as_read: None,
+            private_by_default: default.is_private(),
+        })
+        .await
     }
 
     /// For jobs. The leader refuses the change if it depends on something that is no longer as in `read`.
     pub async fn change_name_as_read(&self, read: &Name, change: Change) -> Result<()> {
-        self.send_change(ChangeNameCall { requester: None, change: Some(change), as_read: Some(read.clone()) })
-            .await
-            .map(drop)
+        self.send_change(ChangeNameCall {
+            change: Some(change),
+            as_read: Some(read.clone()),
+            ..ChangeNameCall::default()
+        })
+        .await
+        .map(drop)
     }
 
     async fn send_change(&self, request: ChangeNameCall) -> Result<Name> {

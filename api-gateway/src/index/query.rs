@@ -6,8 +6,10 @@
 use std::collections::BTreeSet;
 
 use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::pin::{MAX_NAME_BYTES, check_metadata};
 use pinfold_common::model::pin::{known_size, label};
+use pinfold_common::model::privacy::{has_private_request, is_private};
 use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::{Error, Result};
@@ -86,6 +88,9 @@ pub struct Query {
     /// Pins of unknown size match neither limit.
     pub min_bytes: Option<u64>,
     pub max_bytes: Option<u64>,
+    pub privacy: Option<Privacy>,
+    /// Selects only pins with a private request, even if they are public.
+    pub has_private_request: bool,
     pub order: Order,
     /// Whose labels apply, unless `owner` is set. A tenant finds only its own pins.
     pub viewer: Viewer,
@@ -125,6 +130,8 @@ impl Query {
             && self.min_bytes.is_none_or(|min| known_size(&pin).is_some_and(|size| size >= min))
             && self.max_bytes.is_none_or(|max| known_size(&pin).is_some_and(|size| size <= max))
             && self.metadata.iter().all(|wanted| metadata(&pin).contains(wanted))
+            && self.privacy.is_none_or(|wanted| wanted.is_private() == is_private(&pin))
+            && (!self.has_private_request || has_private_request(&pin))
             && self.matches_replicas(entry, unreachable)
             && self.cids.as_ref().is_none_or(|cids| cids.contains(pin.cid()))
     }
@@ -167,6 +174,9 @@ impl Query {
         let mut groups: Vec<Vec<i64>> = self.metadata.iter().map(|entry| vec![metadata_term(entry)]).collect();
         if let Some(owner) = &self.owner {
             groups.push(vec![owner_term(owner)]);
+        }
+        if self.privacy == Some(Privacy::Private) || self.has_private_request {
+            groups.push(vec![private_term()]);
         }
         let wanted: Vec<TrackerStatus> = REPORTED.into_iter().filter(|status| self.statuses.matches(*status)).collect();
         match &self.peer {
@@ -247,7 +257,8 @@ pub fn terms_of(entry: &IndexedPin) -> BTreeSet<i64> {
     });
     let users = owners(entry).iter().map(|owner| payer(owner)).chain(entry.users.iter().map(|own| own.user.as_str()));
     let entries = entry.pin.iter().flat_map(metadata).chain(own_labels(entry).flat_map(|labels| &labels.metadata));
-    entries.map(metadata_term).chain(statuses).chain(users.map(owner_term)).collect()
+    let private = entry.pin.iter().any(has_private_request).then(private_term);
+    entries.map(metadata_term).chain(statuses).chain(users.map(owner_term)).chain(private).collect()
 }
 
 /// The sort key of a pin whose size is not known.
@@ -278,6 +289,10 @@ fn size(entry: &IndexedPin) -> Option<u64> {
 
 fn owners(entry: &IndexedPin) -> &[String] {
     entry.pin.as_ref().map_or(&[], |pin| &pin.owners)
+}
+
+fn private_term() -> i64 {
+    term(&[b"private"])
 }
 
 fn owner_term(owner: &str) -> i64 {

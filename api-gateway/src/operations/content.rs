@@ -120,6 +120,9 @@ impl Operations {
     /// If `discreet` is set, a node that is not public keeps the CIDs of pins away from the DHT.
     pub async fn find_providers(&self, user: &User, cid: &Cid, discreet: bool) -> Result<Providers> {
         user.require(Permission::Read)?;
+        if self.is_secret(cid).await? {
+            return Err(Error::rejected("this CID is private, so no router is asked for it"));
+        }
         let request = traced(FindProvidersCall { cid: cid.to_bytes(), discreet });
         call("find providers", RESOLVE_DEADLINE, self.cluster.node().find_providers(request)).await
     }

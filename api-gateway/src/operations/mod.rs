@@ -8,8 +8,10 @@ pub mod add;
 mod audit;
 mod content;
 mod disks;
+mod downloads;
 mod fetching;
 mod health;
+mod inheritance;
 mod invitation;
 mod ipfs_path;
 mod keys;
@@ -23,6 +25,7 @@ mod peers;
 mod pin_list;
 mod pins;
 mod privacy;
+mod private_content;
 mod publishing;
 mod purges;
 mod reading;
@@ -41,6 +44,8 @@ mod workers;
 
 use std::sync::Arc;
 
+use pinfold_common::memory::MemoryLimit;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::program::workers::Worker;
 use pinfold_doctor::Doctor;
 use pinfold_proto::Permission;
@@ -54,11 +59,13 @@ use crate::webhook::Webhook;
 pub use crate::index::{NameMatch, Query as SearchQuery};
 pub use content::ClusterBlocks;
 pub use disks::Entrance;
+pub use downloads::{DOWNLOAD_PARAMETER, DOWNLOAD_PATH, FileSource};
 pub use fetching::Fetched;
 pub use health::{Shortage, report_readiness};
 pub use ipfs_path::{check_path, clean_path};
 pub use objects::{ListObjects, ObjectList, ObjectStatus};
 pub use pin_list::{ListRequest, PinChunk};
+pub use private_content::Subject;
 pub use reading::{NameLookUp, PathReader, Search};
 pub use removals::{ChangedPin, IfGone, Listed, Objects};
 pub use search::SearchPage;
@@ -79,6 +86,10 @@ pub struct Operations {
     /// The workers of this process.
     workers: Vec<Worker>,
     webhook: Option<Webhook>,
+    default_privacy: Privacy,
+    last_outage: Arc<tokio::sync::Mutex<Option<inheritance::CheckedOutage>>>,
+    /// Limits the memory for the content of all downloads.
+    download_memory: MemoryLimit,
 }
 
 impl Operations {
@@ -102,11 +113,18 @@ impl Operations {
             doctor,
             workers,
             webhook: None,
+            default_privacy: Privacy::Public,
+            last_outage: Arc::default(),
+            download_memory: MemoryLimit::default(),
         }
     }
 
     pub fn with_webhook(self, webhook: Option<Webhook>) -> Operations {
         Operations { webhook, ..self }
+    }
+
+    pub fn with_default_privacy(self, default_privacy: Privacy) -> Operations {
+        Operations { default_privacy, ..self }
     }
 
     pub fn with_workers(mut self, workers: impl IntoIterator<Item = Worker>) -> Operations {

@@ -68,6 +68,26 @@ impl Operations {
         Ok(OwnPins { pins, is_certain })
     }
 
+    /// Whether a pin that matches and has a private request is wanted. `None` if there are too many to tell.
+    pub(super) async fn find_private(&self, query: Query, is_wanted: impl Fn(&Pin) -> bool) -> Result<Option<bool>> {
+        let query = Query { has_private_request: true, ..query };
+        let (store, changed) = self.index_and_changes(&query).await?;
+        let mut has_found = changed.pins.values().flatten().any(&is_wanted);
+        let mut next = Some(String::new());
+        if let Some(store) = store.filter(|_| !changed.is_whole_pinset) {
+            for _ in 0..MAX_PAGES {
+                let Some(after) = next.take().filter(|_| !has_found) else { break };
+                let entries;
+                (entries, next) = find(&store, &query, &Peers::new(), &after, MAX_PINS).await?;
+                let mut pins = entries.into_iter().filter_map(|entry| entry.pin);
+                has_found = pins.any(|pin| !changed.pins.contains_key(&pin.cid) && is_wanted(&pin));
+            }
+        } else {
+            next = None;
+        }
+        Ok((has_found || (next.is_none() && changed.is_complete)).then_some(has_found))
+    }
+
     /// Waits for the index only if the pinset is too large to be read without it.
     async fn index_and_changes(&self, query: &Query) -> Result<(Option<Store>, ChangedPins)> {
         let is_wanted = |pin: &Pin| query.matches_pin(pin);

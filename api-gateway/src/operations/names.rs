@@ -1,9 +1,11 @@
 //! Reads names, and changes their settings.
 
 use pinfold_common::model::names::{self, current, key};
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::ReadNamesCall;
 use pinfold_proto::consensus::change_name_call::Change;
+use pinfold_proto::types::PublishName;
 use pinfold_proto::types::configure_name::Existence;
 use pinfold_proto::types::{ConfigureName, Name, Role};
 
@@ -31,7 +33,14 @@ impl Operations {
             Change::Configure(request) if is_for_publishers(request) => user.require_publisher(&request.name)?,
             _ => drop(user.require_own(Permission::Pin)?),
         }
-        let changed = self.cluster.change_name(user.requester(), change).await;
+        let default = match &change {
+            Change::Configure(request) if request.private.is_none() => {
+                self.privacy_of_deployment(user, &PublishName { name: request.name.clone(), ..Default::default() })
+                    .await?
+            }
+            _ => Privacy::Public,
+        };
+        let changed = self.cluster.change_name(user.requester(), change, default).await;
         audit::record(user, operation, &object, &changed);
         let viewer = user.viewer();
         let changed = changed.map_err(|error| privacy::error(&viewer, error))?;

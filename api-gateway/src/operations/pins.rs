@@ -24,11 +24,15 @@ use crate::cluster::{PEER_DEADLINE, READ_DEADLINE, RESOLVE_DEADLINE, pins_of};
 /// Maximum time that an update waits for the new content, so that the old pin is usually gone when it returns.
 const SUCCESSOR_DEADLINE: Duration = Duration::from_secs(3);
 
+/// Number of items of one request whose privacy is looked up at the same time.
+const PARALLEL_LOOK_UPS: usize = 16;
+
 impl Operations {
     pub async fn pin(&self, user: &User, request: PinRequest, request_key: Vec<u8>) -> Result<PinReply> {
         let viewer = user.require_own(Permission::Pin)?;
         let cid = request.cid;
         let request = PinRequest { requester: user.acting_for(request.requester.as_ref())?, ..request };
+        let request = self.inherit_privacy(request).await?;
         let call = PinCall { request: Some(request.into()), request_key: user.own_key(request_key) };
         let pinned = self.cluster.pin(call).await;
         audit::record(user, "pin", &cid, &pinned);
@@ -45,6 +49,8 @@ impl Operations {
         for request in &mut requests {
             request.requester = user.acting_for(request.requester.as_ref())?;
         }
+        let requests = stream::iter(requests).map(|request| self.inherit_privacy_of_item(request));
+        let requests: Vec<types::PinRequest> = requests.buffered(PARALLEL_LOOK_UPS).try_collect().await?;
         let cids: Vec<Vec<u8>> = requests.iter().map(|request| request.cid.clone()).collect();
         let reply = self.cluster.pin_many(PinManyCall { requests, request_key: user.own_key(request_key) }).await;
         record_each(user, &cids, &reply);
@@ -53,6 +59,18 @@ impl Operations {
             outcome.result = outcome.result.take().map(|result| shown_result(&viewer, result));
         }
         Ok(reply)
+    }
+
+    /// An invalid item stays as it is, and fails by itself.
+    async fn inherit_privacy_of_item(&self, mut item: types::PinRequest) -> Result<types::PinRequest> {
+        let user = item.requester.as_ref().map_or("", |requester| &requester.user);
+        item.private_by_default = self.default_privacy(user).is_private();
+        if self.has_had_private()
+            && let Ok(request) = PinRequest::try_from(item.clone())
+        {
+            return Ok(self.inherit_privacy(request).await?.into());
+        }
+        Ok(item)
     }
 
     pub async fn unpin(&self, user: &User, cid: &Cid, request_key: Vec<u8>) -> Result<PinReply> {

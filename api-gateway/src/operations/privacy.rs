@@ -33,6 +33,9 @@ pub fn error(viewer: &Viewer, error: Error) -> Error {
         _ if viewer.tenant().is_none() => return error,
         Code::NotEnoughPeers => "not enough peers to allocate CID; ask for fewer copies, or try again later",
         Code::StorageFull => "the cluster has no space for this content; ask an administrator",
+        Code::Incompatible if error.message.contains("cannot be private") => {
+            "this cluster cannot keep private content; ask an administrator"
+        }
         _ => return error,
     };
     Error::new(error.code, advice)

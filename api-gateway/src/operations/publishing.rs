@@ -40,7 +40,8 @@ impl Operations {
                 return Err(refusal);
             }
         }
-        let rehearsed = self.cluster.rehearse_name(user.requester(), Change::Publish(request.clone())).await;
+        let default = self.privacy_of_deployment(user, request).await?;
+        let rehearsed = self.cluster.rehearse_name(user.requester(), Change::Publish(request.clone()), default).await;
         if rehearsed.is_err() {
             audit::record(user, "publish", &request.name, &rehearsed);
         }
@@ -84,7 +85,8 @@ impl Operations {
         user.require_publisher(&request.name)?;
         let object = format!("{} {}", request.name, text::cid(&request.cid));
         let operation = if request.preview { "store a preview" } else { "publish" };
-        let changed = self.cluster.change_name(user.requester(), Change::Publish(request)).await;
+        let default = self.privacy_of_deployment(user, &request).await?;
+        let changed = self.cluster.change_name(user.requester(), Change::Publish(request), default).await;
         audit::record(user, operation, &object, &changed);
         let viewer = user.viewer();
         let changed = changed.map_err(|error| privacy::error(&viewer, error))?;
@@ -206,7 +208,7 @@ impl Operations {
         pieces: impl Stream<Item = Result<Piece>>,
     ) -> Result<Name> {
         let params = self.version_params(user, &request).await?;
-        let root = version::store(&self.uploads.for_next_upload(user), &params, pieces).await;
+        let root = version::store(&self.upload_context(user), &params, pieces).await;
         let root = root.map_err(|error| privacy::error(&user.viewer(), error))?;
         self.publish_root(user, request, &root).await
     }
@@ -240,14 +242,22 @@ fn with_warnings(name: Name, mut warnings: Vec<String>) -> Name {
 }
 
 fn changes_more_than_site(settings: &PublishSettings, name: &Name) -> bool {
-    let PublishSettings { keep, replication_factor_min, replication_factor_max, ttl_seconds, add_domains, site } =
-        settings;
+    let PublishSettings {
+        keep,
+        replication_factor_min,
+        replication_factor_max,
+        ttl_seconds,
+        add_domains,
+        site,
+        private,
+    } = settings;
     keep.is_some_and(|keep| keep != name.keep)
         || replication_factor_min.is_some_and(|min| min != name.replication_factor_min)
         || replication_factor_max.is_some_and(|max| max != name.replication_factor_max)
         || ttl_seconds.is_some_and(|ttl| ttl != name.ttl_seconds)
         || add_domains.iter().any(|added| !name.domains.contains(&domain::canonical(added.trim())))
         || (*site == Some(false) && name.site)
+        || private.is_some_and(|private| private != name.private && name.revision != 0)
 }
 
 /// The version to which a rollback returns. After a rollback, it is the one before the version that was brought back.

@@ -16,6 +16,7 @@ use pinfold_proto::connector::{ReadCall, ResolveNameCall};
 use pinfold_proto::types::Name;
 
 use super::ipfs_path::{clean_path, content_path};
+use super::privacy;
 use super::{ClusterBlocks, Operations, Permission};
 use crate::auth::User;
 use crate::cluster::RESOLVE_DEADLINE;
@@ -79,8 +80,10 @@ impl Operations {
         let link = names::parse_followed(&format!("/ipns/{given}"))?;
         let name = link.trim_start_matches("/ipns/").to_owned();
 
-        // What a name of this cluster points to is public.
-        let is_meant = |own: &Name| text::link(own).as_ref() == Some(&link) || own.domains.contains(&name);
+        // What a public name of this cluster points to is no secret.
+        let is_visible = |own: &Name| !own.private || privacy::name(&user.viewer(), own.clone()).is_some();
+        let is_meant =
+            |own: &Name| (text::link(own).as_ref() == Some(&link) || own.domains.contains(&name)) && is_visible(own);
         if let Some(own) = self.all_names().await?.iter().find(|own| !own.versions.is_empty() && is_meant(own)) {
             return Ok(format!("/ipfs/{}{below}", text::cid(current(own))));
         }

@@ -7,13 +7,14 @@ use ipfs_unixfs::Block;
 use pinfold_common::formats::pin_object::PinObjectLine;
 use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
 use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::change_name_call;
 use pinfold_proto::{api, types};
 
-use super::add::{self, AddContext, AddParams, Restored};
+use super::add::{self, AddParams, Restored};
 use super::{Operations, Permission, audit};
 use crate::auth::User;
 use crate::cluster::WRITE_DEADLINE;
@@ -54,7 +55,7 @@ impl Operations {
         let block =
             |block: api::RestoredBlock| Ok::<_, Error>(Block { cid: cid_from_bytes(&block.cid)?, data: block.data });
         let blocks = groups.map_ok(|blocks| futures::stream::iter(blocks.into_iter().map(block))).try_flatten();
-        let context = AddContext { budget: self.upload_budget(), requester: user.requester(), ..self.uploads.clone() };
+        let context = self.upload_context(user);
         let Restored::WithoutBlocks(peers) = add::restore(&context, &params, blocks).await? else { return Ok(()) };
         let request = |(cid, pin): (&Cid, &types::Pin)| PinRequest {
             saved: Some(Box::new(pin.clone())),
@@ -72,7 +73,10 @@ impl Operations {
 
         for name in request.names {
             let label = name.name.clone();
-            let restored = self.cluster.change_name(user.requester(), change_name_call::Change::Restore(name)).await;
+            let restored = self
+                .cluster
+                .change_name(user.requester(), change_name_call::Change::Restore(name), Privacy::Public)
+                .await;
             audit::record(user, "restore a name", &label, &restored);
             restored?;
         }
@@ -112,8 +116,13 @@ impl Operations {
                 self.cluster.pin_all(std::mem::take(&mut batch)).await?;
                 cids = HashSet::from([cid]);
             }
-            let object =
-                types::ObjectRequest { saved: Some(saved), without_owners, twins, ..types::ObjectRequest::default() };
+            let object = types::ObjectRequest {
+                saved: Some(saved),
+                without_owners,
+                twins,
+                saved_request: saved_request.clone().filter(|own| own.private),
+                ..types::ObjectRequest::default()
+            };
             let mut request = PinRequest { object: Some(object), requester: user.requester(), ..PinRequest::new(cid) };
             match saved_request {
                 Some(own) => {

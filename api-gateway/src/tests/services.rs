@@ -70,6 +70,7 @@ impl Pinset {
             file_name: String::new(),
             measured: false,
             size_bytes: 0,
+            asks_network: false,
         };
         contents.pins.insert(pin.cid.to_bytes(), pin.clone());
         (pin, contents.index)
@@ -584,6 +585,8 @@ impl FakeServices {
             ready: true,
             not_ready_reason: String::new(),
             repair_bytes_per_second: 0,
+            has_private: false,
+            has_had_private: false,
         });
         FakeServices { secret, own, peers, accounts, consensus, monitor, connector }
     }

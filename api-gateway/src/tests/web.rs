@@ -109,6 +109,8 @@ async fn a_login_allows_what_the_role_of_the_user_allows() {
         max_pins: None,
         quota_bytes: None,
         suspended: false,
+        default_privacy: 0,
+        link_generation: 0,
     };
     let screen = ApiToken { id: "screen".to_owned(), secret: "secret".to_owned() };
     let screen_token = types::Token {

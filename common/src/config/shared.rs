@@ -8,11 +8,12 @@ use super::File;
 use super::keys::{Key, Use};
 use super::tree::find;
 
-const SHARED: [&str; 17] = [
+const SHARED: [&str; 18] = [
     "cluster.replication_factor_min",
     "cluster.replication_factor_max",
     "cluster.monitor_ping_interval",
     "cluster.disable_repinning",
+    "cluster.private_by_default",
     "consensus.raft.heartbeat_timeout",
     "consensus.raft.election_timeout",
     "consensus.raft.network_timeout",

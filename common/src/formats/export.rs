@@ -3,15 +3,18 @@
 
 use std::io::Read;
 
-use pinfold_proto::types::{OwnerOptions, PinObject};
+use pinfold_base::Privacy;
+use pinfold_proto::types::{self, OwnerOptions, PinObject};
 use prost::Message as _;
 
 use crate::formats::json::PinJson;
 use crate::formats::json_objects::Objects;
 use crate::model::factors::Factors;
+use crate::model::phrases::count;
 use crate::model::pin::{
     MAX_NAME_BYTES, MAX_OWNERS, MAX_USER_ALLOCATIONS, Pin, PinOptions, PinType, check_depth, is_owner,
 };
+use crate::model::privacy::{PRIVATE_KEY, has_private_request};
 use crate::model::request::Request;
 use crate::model::requests::MAX_SAVED_REQUEST_BYTES;
 use crate::{Error, Result};
@@ -43,7 +46,7 @@ impl<R: Read> Pins<R> {
     fn entry(&mut self, mut object: PinJson) -> Result<Entry> {
         match object.pin_object.take() {
             Some(object) => object.try_into().map(Entry::PinObject),
-            None => self.pin(&object).map(|pin| Entry::Pin(Box::new(pin))),
+            None => self.pin(object.private_pin.as_deref().unwrap_or(&object)).map(|pin| Entry::Pin(Box::new(pin))),
         }
     }
 
@@ -80,8 +83,47 @@ impl<R: Read> Iterator for Pins<R> {
     }
 }
 
+/// Counts the pins of an export that have private requests, and makes them ordinary if the user wants that.
+pub struct PrivatePins {
+    are_made_ordinary: bool,
+    count: u64,
+}
+
+impl PrivatePins {
+    pub fn new(are_made_ordinary: bool) -> PrivatePins {
+        PrivatePins { are_made_ordinary, count: 0 }
+    }
+
+    pub fn prepare(&mut self, mut pin: types::Pin) -> types::Pin {
+        self.count += u64::from(has_private_request(&pin));
+        if self.are_made_ordinary {
+            pin.options.iter_mut().for_each(|options| options.private = None);
+            pin.owner_options.iter_mut().for_each(|entry| entry.private = false);
+            pin.asks_network = false;
+        }
+        pin
+    }
+
+    /// What the user must know about the export.
+    pub fn note(&self) -> Option<String> {
+        let pins = count(self.count, "private pin");
+        match (self.count, self.are_made_ordinary) {
+            (0, _) => None,
+            (_, true) => Some(format!("wrote {pins} like public ones; an import makes them public")),
+            (_, false) => Some(format!(
+                "wrote {pins} in a form that only Pinfold 0.6.0 or later imports; --without-privacy writes ordinary pins"
+            )),
+        }
+    }
+}
+
 /// Checks a pin from an export or a backup. Replication factors of 0 are replaced by `defaults`.
 pub fn check_saved(mut pin: Pin, defaults: Factors) -> Result<Pin> {
+    if pin.options.metadata.get(PRIVATE_KEY).is_some_and(|value| value == "true") {
+        pin.options.metadata.remove(PRIVATE_KEY);
+        pin.options.privacy = Some(Privacy::Private);
+        pin.owner_options.iter_mut().for_each(|entry| entry.private = true);
+    }
     let options = &mut pin.options;
     let factors = Factors::new(options.replication_factor_min, options.replication_factor_max, defaults)?;
     options.replication_factor_min = factors.min;

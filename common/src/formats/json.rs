@@ -9,6 +9,7 @@ mod writer;
 
 use std::collections::BTreeMap;
 
+use pinfold_base::Privacy;
 use pinfold_proto::{api, types};
 use serde::{Deserialize, Serialize};
 
@@ -199,6 +200,14 @@ pub struct PinJson {
     /// Only in state exports: the object contains a pin object of the Pinning Service API instead of a pin.
     #[serde(default)]
     pub pin_object: Option<PinObjectJson>,
+    #[serde(default)]
+    pub private: bool,
+    /// Only in state exports.
+    #[serde(default)]
+    pub asks_network: bool,
+    /// Only in state exports: the object wraps a pin with private requests, so that no other program pins it.
+    #[serde(default)]
+    pub private_pin: Option<Box<PinJson>>,
 }
 
 fn peers<'a>(name: &str, texts: impl Iterator<Item = &'a String>) -> Result<Vec<PeerId>> {
@@ -231,6 +240,7 @@ impl PinJson {
                 origins: origins
                     .map(|text| crate::address::parse_multiaddr(text).map_err(|error| error.context("origins")))
                     .collect::<Result<_>>()?,
+                privacy: self.private.then_some(Privacy::Private),
             },
             allocations: peers("allocations", self.allocations.iter().flatten())?,
             leaving: peers("leaving", self.leaving.iter())?,
@@ -243,6 +253,7 @@ impl PinJson {
             size_bytes: self.size.unwrap_or(0),
             measured: self.size.is_some(),
             file_name: self.file_name.clone(),
+            asks_network: self.asks_network,
         })
     }
 }

@@ -13,6 +13,7 @@ pub mod phrases;
 pub mod pin;
 pub mod pin_filter;
 pub(crate) mod pin_owner;
+pub mod privacy;
 pub mod progress;
 pub mod request;
 pub mod requests;

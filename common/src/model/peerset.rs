@@ -224,6 +224,10 @@ pub struct View {
     pub not_ready_reason: String,
     /// Limit for repairs and rebalancing. 0: none.
     pub repair_bytes_per_second: u64,
+    /// Whether there are private requests or names.
+    pub has_private: bool,
+    /// Whether there may also be private uploads without a pin, or private removals.
+    pub has_had_private: bool,
 }
 
 impl TryFrom<WatchReply> for View {
@@ -237,6 +241,8 @@ impl TryFrom<WatchReply> for View {
             ready: reply.ready,
             not_ready_reason: reply.not_ready_reason,
             repair_bytes_per_second: reply.repair_bytes_per_second,
+            has_private: reply.has_private,
+            has_had_private: reply.has_had_private,
         })
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use multiaddr::Multiaddr;
 use pinfold_proto::{api, types};
 
-pub use pinfold_base::PinMode;
+pub use pinfold_base::{Exposure, PinMode, Privacy};
 
 use crate::ids::{Cid, PeerId, cid_from_bytes, optional_cid, peers_from_bytes, peers_to_bytes};
 use crate::telemetry::trace::Cause;
@@ -122,6 +122,8 @@ pub struct PinOptions {
     /// When the pin expires. Not set if it never expires.
     pub expire_at: Timestamp,
     pub origins: Vec<Multiaddr>,
+    /// `None` in a request that inherits its privacy, and in a public pin.
+    pub privacy: Option<Privacy>,
 }
 
 impl PinOptions {
@@ -163,6 +165,7 @@ pub struct Pin {
     pub measured: bool,
     /// Name of the uploaded file or folder.
     pub file_name: String,
+    pub asks_network: bool,
 }
 
 /// Returns the size of a pin's content, if it is known.
@@ -216,6 +219,10 @@ pub struct PinRequest {
     pub saved: Option<Box<types::Pin>>,
     /// Whether the requests of `saved` are added even if the CID is pinned.
     pub is_undo: bool,
+    /// Applies unless the options or an earlier request decide.
+    pub default_privacy: Privacy,
+    /// Whether the cluster has had the content, so that a private pin need not ask other IPFS nodes.
+    pub is_known: bool,
 }
 
 impl PinRequest {
@@ -235,6 +242,8 @@ impl PinRequest {
             cause: Cause::default(),
             saved: None,
             is_undo: false,
+            default_privacy: Privacy::Public,
+            is_known: false,
         }
     }
 }
@@ -250,6 +259,7 @@ impl From<PinOptions> for types::PinOptions {
             pin_update: options.pin_update.map(|cid| cid.to_bytes()).unwrap_or_default(),
             expire_at_seconds: if options.expire_at.is_unset() { 0 } else { options.expire_at.seconds },
             origins: options.origins.iter().map(|origin| origin.to_vec()).collect(),
+            private: options.privacy.map(Privacy::is_private),
         }
     }
 }
@@ -296,6 +306,7 @@ impl TryFrom<types::PinOptions> for PinOptions {
                 seconds => Timestamp::from_seconds(seconds),
             },
             origins,
+            privacy: options.private.map(Privacy::of),
         })
     }
 }
@@ -350,6 +361,7 @@ impl From<Pin> for types::Pin {
             size_bytes: pin.size_bytes,
             measured: pin.measured,
             file_name: pin.file_name,
+            asks_network: pin.asks_network,
             metered: false,
             objects: 0,
             root_bytes: None,
@@ -378,6 +390,7 @@ impl TryFrom<types::Pin> for Pin {
             size_bytes: pin.size_bytes,
             measured: pin.measured,
             file_name: pin.file_name,
+            asks_network: pin.asks_network,
         })
     }
 }
@@ -398,6 +411,8 @@ impl From<PinRequest> for types::PinRequest {
             upload: request.upload,
             saved: request.saved.map(|pin| *pin),
             is_undo: request.is_undo,
+            private_by_default: request.default_privacy.is_private(),
+            is_known: request.is_known,
         }
     }
 }
@@ -427,6 +442,8 @@ impl TryFrom<types::PinRequest> for PinRequest {
             upload: request.upload,
             saved: request.saved.map(Box::new),
             is_undo: request.is_undo,
+            default_privacy: Privacy::of(request.private_by_default),
+            is_known: request.is_known,
         })
     }
 }
@@ -450,6 +467,7 @@ impl From<PinRequest> for api::PinRequest {
             user_allocations,
             inherit: kept.inherit,
             owner: None,
+            private: options.private,
         }
     }
 }
@@ -478,6 +496,7 @@ impl TryFrom<api::PinRequest> for PinRequest {
             pin_update: request.pin_update,
             expire_at_seconds: request.expire_at_seconds.unwrap_or_default(),
             origins: request.origins.unwrap_or_default().addresses,
+            private: request.private,
         };
         let whole = types::PinRequest {
             cid: request.cid,
@@ -493,6 +512,8 @@ impl TryFrom<api::PinRequest> for PinRequest {
             upload: None,
             saved: None,
             is_undo: false,
+            private_by_default: false,
+            is_known: false,
         };
         whole.try_into()
     }

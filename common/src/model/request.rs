@@ -4,6 +4,7 @@
 
 use std::num::NonZeroU64;
 
+use pinfold_base::Privacy;
 use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::{Labels, OwnerOptions, Pin, PinOptions};
 
@@ -59,6 +60,7 @@ pub struct Needs {
     pub copies: Copies,
     pub depth: Depth,
     pub expiry: Expiry,
+    pub privacy: Privacy,
     /// The Unix time of the user's last change.
     pub changed_seconds: i64,
 }
@@ -192,6 +194,7 @@ impl Needs {
             copies: Copies::of_factors(min, max),
             depth: Depth::of(pin.max_depth),
             expiry: Expiry::of(options.map_or(0, |options| options.expire_at_seconds)),
+            privacy: Privacy::of(options.is_some_and(PinOptions::private)),
             changed_seconds: pin.timestamp.map_or(0, |time| time.seconds),
         }
     }
@@ -202,6 +205,7 @@ impl Needs {
             copies: self.copies.with(other.copies),
             depth: if self.depth == Depth::Direct { other.depth } else { self.depth },
             expiry: self.expiry.max(other.expiry),
+            privacy: Privacy::of(self.privacy.is_private() && other.privacy.is_private()),
             changed_seconds: self.changed_seconds.max(other.changed_seconds),
         }
     }
@@ -232,6 +236,10 @@ impl Request {
 
     pub fn is_unattributed(&self) -> bool {
         self.kind == Kind::UnattributedObjects
+    }
+
+    pub fn is_private(&self) -> bool {
+        self.needs.privacy.is_private()
     }
 
     pub fn is_direct(&self) -> bool {
@@ -269,6 +277,7 @@ impl Request {
             metadata,
             pin_update,
             origins,
+            private: self.is_private().then_some(true),
         }
     }
 
@@ -288,6 +297,7 @@ impl Request {
             chosen_peers,
             objects,
             needs_own_successor,
+            private,
         } = entry;
         let kind = if *for_objects {
             NonZeroU64::new(*objects).map_or(Kind::UnattributedObjects, Kind::Objects)
@@ -305,6 +315,7 @@ impl Request {
             copies: Copies::of_factors(*replication_factor_min, *replication_factor_max),
             depth: Depth::of(*max_depth),
             expiry: Expiry::of(*expire_at_seconds),
+            privacy: Privacy::of(*private),
             changed_seconds: *changed_seconds,
         };
         Request { owner: Owner::of(user), kind, needs, labels, chosen_peers: PeerBytes::of_list(chosen_peers).to_vec() }
@@ -317,7 +328,7 @@ impl Request {
 
     pub fn to_entry_without_labels(&self) -> OwnerOptions {
         let Request { owner, kind: _, needs, labels: _, chosen_peers } = self;
-        let Needs { copies, depth, expiry, changed_seconds } = *needs;
+        let Needs { copies, depth, expiry, privacy, changed_seconds } = *needs;
         let succession = self.succession();
         OwnerOptions {
             user: owner.as_str().to_owned(),
@@ -333,6 +344,7 @@ impl Request {
             chosen_peers: PeerBytes::into_list(chosen_peers.clone()),
             objects: self.objects(),
             needs_own_successor: succession.is_some_and(|succession| succession.needs_own_request),
+            private: privacy.is_private(),
         }
     }
 }
@@ -343,6 +355,7 @@ pub fn labels(options: PinOptions, file_name: String) -> Labels {
         replication_factor_min: _,
         replication_factor_max: _,
         expire_at_seconds: _,
+        private: _,
         name,
         metadata,
         origins,
@@ -391,6 +404,7 @@ mod tests {
             OwnerOptions { successor: vec![7], was_object: true, ..plain.clone() },
             OwnerOptions { successor: vec![7], needs_own_successor: true, ..plain.clone() },
             OwnerOptions { for_objects: true, ..plain.clone() },
+            OwnerOptions { private: true, ..plain.clone() },
             OwnerOptions { for_objects: true, objects: 4, ..plain.clone() },
             plain,
         ];

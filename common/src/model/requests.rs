@@ -1,7 +1,7 @@
 //! The requests behind a pin, and the pin that follows from them. Contains only pure functions.
 //!
 //! An owner has one request for a CID. So have all pin objects of one user together. Each request keeps its labels,
-//! copies, mode, expiry and chosen peers as they were asked for. The pin has the strongest combination of them, and the
+//! copies, mode, expiry, privacy and chosen peers as they were asked for. The pin has the strongest combination of them, and the
 //! labels of the oldest one. Names are owners too, on behalf of their users.
 
 use std::collections::{BTreeSet, HashSet};
@@ -166,6 +166,7 @@ impl Requests {
         // The expiry time ends only the requests of the owners.
         let expiry = Needs::of_all(self.owners()).map_or(Expiry::Never, |owners| owners.expiry);
         options.expire_at_seconds = expiry.stored();
+        options.private = all.privacy.is_private().then_some(true);
         self.record_in(pin);
     }
 
@@ -233,6 +234,7 @@ impl Requests {
             size_bytes: pin.size_bytes,
             measured: pin.measured,
             root_bytes: pin.root_bytes,
+            asks_network: pin.asks_network && self.0.iter().any(Request::is_private),
             ..Pin::default()
         };
         self.apply_to(&mut part);

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use pinfold_proto::types::Pin;
 
 use crate::model::pin_owner::payer;
+use crate::model::privacy::{has_private_request, public_part};
 use crate::model::request::{NOBODY, Request, set_labels};
 use crate::model::requests::Requests;
 
@@ -18,13 +19,15 @@ pub enum Viewer {
     User(String),
     /// Sees the pins as if no other user had a request.
     Tenant(String),
+    /// Has no login, and sees the pins as if they had no private requests.
+    Stranger,
 }
 
 impl Viewer {
     pub fn tenant(&self) -> Option<&str> {
         match self {
             Viewer::Tenant(user) => Some(user),
-            Viewer::Anonymous | Viewer::User(_) => None,
+            Viewer::Anonymous | Viewer::User(_) | Viewer::Stranger => None,
         }
     }
 
@@ -37,7 +40,8 @@ impl Viewer {
                 show_own_labels(&mut shown, &Requests::of(pin), user);
                 Some(Cow::Owned(shown))
             }
-            Viewer::Anonymous | Viewer::User(_) => Some(Cow::Borrowed(pin)),
+            Viewer::Stranger if has_private_request(pin) => public_part(pin.clone()).map(Cow::Owned),
+            Viewer::Anonymous | Viewer::User(_) | Viewer::Stranger => Some(Cow::Borrowed(pin)),
         }
     }
 

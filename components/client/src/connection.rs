@@ -90,6 +90,14 @@ impl Settings {
         failure
     }
 
+    /// The URL of the API at this host, such as `https://example.org:9094`.
+    #[doc(hidden)]
+    pub async fn url_of(&self, host: &str) -> Outcome<String> {
+        let (authority, has_https) = authority(host)?;
+        let has_tls = has_https || self.trust.is_some() || tls::is_used_by(&authority).await;
+        Ok(format!("{}://{authority}", if has_tls { "https" } else { "http" }))
+    }
+
     /// Returns the host that has responded, without its port.
     async fn open(&self) -> Outcome<(String, Route)> {
         if let Some(channel) = self.open_socket(&self.folders).await? {

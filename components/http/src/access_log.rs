@@ -78,9 +78,9 @@ fn line(access: &Access<'_>, now: OffsetDateTime) -> String {
     )
 }
 
-/// Removes upload links from a URL, and the credentials that Kubo's command line sends in `api-auth`.
+/// Removes upload links and download links from a URL, and the credentials that Kubo's command line sends in `api-auth`.
 fn without_credentials(target: &str) -> Cow<'_, str> {
-    const NAMES: [&str; 2] = ["api-auth", "upload-link"];
+    const NAMES: [&str; 3] = ["api-auth", "upload-link", "download-link"];
     let end_of_name = |text: &str| {
         let starts = NAMES.iter().flat_map(|name| ["=", "%3D", "%3d"].map(|sign| format!("{name}{sign}")));
         starts.filter_map(|start| Some(text.find(&start)? + start.len())).min()

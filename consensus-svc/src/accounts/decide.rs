@@ -56,6 +56,11 @@ pub fn decide(before: &Accounts, change: Change, now: Timestamp, new_key: [u8; 3
             }
         }
         Change::EndSession(session) => end_session(&mut accounts, session, now),
+        Change::EndLinks(name) => match accounts.users.iter_mut().find(|user| user.name == name) {
+            Some(user) => user.link_generation += 1,
+            // The users of the configuration and of the machine share this number.
+            None => accounts.link_generation += 1,
+        },
         Change::SetLimits(limits) => {
             let user = find_user(&mut accounts, &limits.name)?;
             if limits.quota_bytes.is_some() || limits.clear_quota {
@@ -94,6 +99,7 @@ pub fn has_taken_effect(accounts: &Accounts, change: &Change) -> bool {
         | Change::SetPassword(_)
         | Change::ResetAdmin(_)
         | Change::CreateSessionKey(_)
+        | Change::EndLinks(_)
         | Change::EndSession(_) => false,
     }
 }
@@ -193,6 +199,9 @@ fn set_access(accounts: &mut Accounts, change: &AccessChange) -> Result<()> {
     let role = Role::try_from(change.role).map_err(|_| Error::invalid("role: unknown"))?;
     let user = find_user(accounts, &change.name)?;
     user.suspended = change.suspended.unwrap_or(user.suspended);
+    if let Some(privacy) = change.default_privacy {
+        user.set_default_privacy(privacy.try_into().map_err(|_| Error::invalid("default_privacy: unknown"))?);
+    }
     if role != Role::Unspecified {
         user.set_role(role);
         let own_tokens = accounts.tokens.iter_mut().filter(|token| token.owner == change.name);
@@ -349,7 +358,12 @@ mod tests {
     #[test]
     fn a_new_role_limits_the_tokens_and_leaves_an_active_administrator() {
         let access = |name: &str, role: Role, suspended| {
-            Change::SetAccess(AccessChange { name: name.to_owned(), role: role.into(), suspended })
+            Change::SetAccess(AccessChange {
+                name: name.to_owned(),
+                role: role.into(),
+                suspended,
+                default_privacy: None,
+            })
         };
         let accounts = changed(&two_users(), Change::AddToken(token("bob", Role::Pin))).unwrap();
         let tenant = changed(&accounts, access("bob", Role::Tenant, Some(true))).unwrap();

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Cluster;
+use crate::pinset::privacy;
 use crate::pinset::votes::Votes;
 use crate::pinset::{Outcome, versions};
 use crate::raft::{Following, ProposeError, RaftStatus, Straggling};
@@ -108,6 +109,10 @@ impl Cluster {
     /// Returns the command's log index and outcome.
     pub async fn propose(&self, term: u64, kind: Kind) -> Result<(u64, Outcome), ProposeError> {
         self.require_version(term, versions::needed_by(&kind)).await?;
+        let facts = self.state.facts();
+        if !privacy::was_used(&facts.settings) && (facts.has_private || privacy::is_used_by(&kind)) {
+            self.commit(term, Kind::Setting(privacy::mark_of_use())).await?;
+        }
         self.commit(term, kind).await
     }
 

@@ -4,8 +4,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use pinfold_common::model::names::payer;
+use pinfold_common::model::names::{holding_name, payer};
 use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::pin::Privacy;
+use pinfold_common::model::privacy::has_private_request;
 use pinfold_common::model::request::Request;
 use pinfold_common::model::requests::Requests;
 use pinfold_common::{Code, Error, Result};
@@ -21,6 +23,7 @@ use super::quotas::{self, Ledger};
 use super::rules::{self, RuleContext};
 use crate::cluster::changes;
 use crate::pinset::owners;
+use crate::pinset::privacy;
 use crate::space::limits::{self, Freed};
 use crate::store::{Facts, ObjectUsers};
 
@@ -181,7 +184,12 @@ fn draft_pin(
     }
 
     let requester = request.requester.as_ref();
-    let mut draft = rules::pin(request, existing_pin, source.map(Arc::as_ref), context)?;
+    let as_private = replacing_private(request, rows).or_else(|| restoring_for_private_name(request, facts));
+    let mut draft = rules::pin(as_private.as_ref().unwrap_or(request), existing_pin, source.map(Arc::as_ref), context)?;
+    let privacy_before = draft.existing.as_deref().is_some_and(has_private_request);
+    if has_private_request(&draft.pin) && !privacy_before {
+        privacy::check_members(&facts.settings, &facts.peers)?;
+    }
     if let Some(replacing) = request.object.as_ref().filter(|object| object.replaced_id != 0) {
         let (old, pin) = rows.object(replacing.replaced_id, replacing.replaced_cid(), requester)?;
         replace(&mut draft, old, pin, rows.other_labels.get(&old.id), context.now.seconds);
@@ -206,6 +214,29 @@ fn draft_pin(
         quotas::meter(&mut draft, Some(payer(owner)), &facts.accounts, &facts.names);
     }
     Ok(draft)
+}
+
+/// The request with the privacy of the pin object that it replaces, if that is private.
+fn replacing_private(request: &PinRequest, rows: Rows) -> Option<PinRequest> {
+    let old = rows.objects.get(&request.object.as_ref()?.replaced_id)?;
+    let requests = Requests::without_labels(rows.pins.get(old.cid())?);
+    let is_private = requests.for_objects().any(|objects| objects.owner.is(&old.user) && objects.is_private());
+    is_private.then(|| PinRequest { default_privacy: Privacy::Private, ..request.clone() })
+}
+
+/// The request with private versions, if it restores versions of a name that has become private since.
+fn restoring_for_private_name(request: &PinRequest, facts: &Facts) -> Option<PinRequest> {
+    let saved = request.saved.as_ref()?;
+    let mut requests = Requests::of(saved);
+    let mut has_changed = false;
+    for version in requests.0.iter_mut().filter(|version| !version.is_private()) {
+        let name = holding_name(version.owner.as_str()).and_then(|label| facts.names.get(label));
+        if name.is_some_and(|name| name.private && name.owner == version.owner.payer()) {
+            version.needs.privacy = Privacy::Private;
+            has_changed = true;
+        }
+    }
+    has_changed.then(|| PinRequest { saved: Some(requests.part_of(saved).into()), ..request.clone() })
 }
 
 /// Returns the ID of the reservation that the pin of an upload replaces, or 0. Fails if the upload has been cancelled.

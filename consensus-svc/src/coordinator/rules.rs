@@ -9,9 +9,11 @@ use std::sync::Arc;
 use pinfold_common::formats::export::check_saved;
 use pinfold_common::model::factors::Factors;
 use pinfold_common::model::names::holding_name;
+use pinfold_common::model::pin::{Exposure, Privacy};
 use pinfold_common::model::pin::{
     MAX_NAME_BYTES, Pin, PinMode, PinOptions, PinRequest, PinType, check_depth, check_metadata,
 };
+use pinfold_common::model::privacy;
 use pinfold_common::model::request::{Copies, Depth, Expiry, Kind, NOBODY, Needs, Owner, Request, labels};
 use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_common::time::Timestamp;
@@ -184,7 +186,8 @@ pub fn pin(
     let precedents = Precedents::new(asked, &requests, earlier.as_ref(), whole.as_ref());
     let request = &*with_kept_options(asked, &precedents)?;
     check_depth(request.kind, request.max_depth)?;
-    let mut own = own_request(request, file_name(request, precedents.labels), context)?;
+    let privacy = privacy_of(request, existing.as_deref());
+    let mut own = own_request(request, file_name(request, precedents.labels), privacy, context)?;
     if let Some(earlier) = earlier.as_ref().filter(|_| own.chosen_peers.is_empty()) {
         own.chosen_peers.clone_from(&earlier.chosen_peers);
     }
@@ -208,10 +211,14 @@ pub fn pin(
         override_others(&mut requests, request, &own);
         owners::set(&mut requests, own);
     }
+    if let Some(stated) = request.options.privacy {
+        owners::set_privacy(&mut requests, request.requester.as_ref(), stated);
+    }
     derive(&mut pin, &requests);
     if let Some(upload) = &request.upload {
         describe_upload(&mut pin, upload, &requests);
     }
+    note_unknown_content(&mut pin, request, existing.as_deref());
 
     let mut draft = Draft::new(pin, existing, context.peers);
     draft.object = object;
@@ -224,12 +231,32 @@ pub fn pin(
     Ok(draft)
 }
 
+fn privacy_of(request: &PinRequest, existing: Option<&types::Pin>) -> Privacy {
+    if request.object.iter().flat_map(|object| &object.saved_request).any(|saved| saved.private) {
+        return Privacy::Private;
+    }
+    let inherited = || privacy::inherited(existing?, request.requester.as_ref());
+    request.options.privacy.or_else(inherited).unwrap_or(request.default_privacy)
+}
+
+/// Lets the holders of a private pin ask the IPFS network, if a user has only named its CID.
+fn note_unknown_content(pin: &mut types::Pin, request: &PinRequest, existing: Option<&types::Pin>) {
+    let is_by_cid = request.upload.is_none() && !request.is_known && !request.kept.inherit;
+    let was_asking = existing.is_some_and(|pin| pin.asks_network || privacy::exposure(pin) == Exposure::All);
+    let is_needed = !pin.stored && privacy::exposure(pin) != Exposure::All;
+    // A repetition must not change the pin.
+    pin.asks_network |= is_needed && (is_by_cid || was_asking);
+}
+
 /// Fails unless an existing request keeps all of an upload for as long as that asks.
 fn check_keeps(existing: &Request, upload: &PinRequest) -> Result<()> {
     let expire_at = upload.options.expire_at;
     let asked = if expire_at.is_unset() { Expiry::Never } else { Expiry::At(expire_at.seconds) };
     if is_direct(existing.needs.depth.max_depth()) || existing.needs.expiry < asked {
         return Err(Error::rejected("the content has a pin that is direct or expires earlier, and may not be changed"));
+    }
+    if upload.options.privacy == Some(Privacy::Private) && !existing.is_private() {
+        return Err(Error::rejected("the content has a public pin, which may not be changed"));
     }
     if existing.succession().is_some() {
         return Err(Error::rejected(
@@ -262,7 +289,7 @@ fn base(request: &PinRequest, existing: Option<&types::Pin>, now: Timestamp) -> 
 }
 
 /// Returns a request as it is stored, with the defaults of the cluster.
-fn own_request(request: &PinRequest, file_name: String, context: RuleContext) -> Result<Request> {
+fn own_request(request: &PinRequest, file_name: String, privacy: Privacy, context: RuleContext) -> Result<Request> {
     let user = owners::name_of(request.requester.as_ref());
     let options = types::PinOptions { pin_update: Vec::new(), ..request.options.clone().into() };
     let factors = Factors::new(options.replication_factor_min, options.replication_factor_max, context.defaults)?;
@@ -273,6 +300,7 @@ fn own_request(request: &PinRequest, file_name: String, context: RuleContext) ->
         copies: Copies::of_factors(factors.min, factors.max),
         depth: Depth::of(request.max_depth),
         expiry: Expiry::of(options.expire_at_seconds),
+        privacy,
         changed_seconds: context.now.seconds,
     };
     Ok(Request {
@@ -311,8 +339,8 @@ fn choose_peers(draft: &mut Draft, request: &PinRequest, requests: &Requests, pe
     }
 }
 
-/// Applies the copies and the expiry that an administrator has named to the requests of all users. The labels apply
-/// only to what belongs to nobody.
+/// Applies the copies and the expiry that an administrator has named to the requests of all users, and the privacy of a
+/// change of many pins. The labels apply only to what belongs to nobody.
 fn override_others(requests: &mut Requests, request: &PinRequest, own: &Request) {
     if !may_override(request) {
         return;
@@ -327,6 +355,9 @@ fn override_others(requests: &mut Requests, request: &PinRequest, own: &Request)
     let names_factors = names_all || options.replication_factor_min != 0 || options.replication_factor_max != 0;
     if names_factors && !(request.kept.replication_factor_min && request.kept.replication_factor_max) {
         owners::override_copies(requests, own.needs.copies);
+    }
+    if request.kept.inherit && options.privacy == Some(Privacy::Private) {
+        owners::make_private(requests);
     }
     if (names_all || own.needs.expiry != Expiry::Never) && !request.kept.expire_at {
         owners::override_expiry(requests, own.needs.expiry);
@@ -361,6 +392,7 @@ fn restore(
 ) -> Result<Draft> {
     let mut restored = types::Pin::from(check_saved(Pin::try_from(saved.clone())?, context.defaults)?);
     restored.cid = request.cid.to_bytes();
+    restored.asks_network = false;
     let mut requests = Requests::of(&restored);
     // A successor may be restored later or never, and its absence would end this pin.
     for request in requests.0.iter_mut().filter(|request| request.succession().is_some()) {
@@ -503,10 +535,13 @@ fn update(
     }
     let has_new_expiry = request.options.expire_at >= context.now;
     let expiry = if has_new_expiry { Expiry::of(request.options.expire_at.seconds) } else { copied.needs.expiry };
+    let inherited = existing.as_deref().and_then(|pin| privacy::inherited(pin, requester));
+    let is_private = copied.needs.privacy.is_private() || inherited.unwrap_or(request.default_privacy).is_private();
+    let privacy = request.options.privacy.unwrap_or(Privacy::of(is_private));
     let own = Request {
         owner: Owner::of(user),
         kind: Kind::Lasting,
-        needs: Needs { expiry, changed_seconds: context.now.seconds, ..copied.needs },
+        needs: Needs { expiry, privacy, changed_seconds: context.now.seconds, ..copied.needs },
         labels,
         chosen_peers: copied.chosen_peers,
     };
@@ -521,6 +556,7 @@ fn update(
     let chosen = own.chosen_peers.clone();
     owners::set(&mut requests, own);
     derive(&mut pin, &requests);
+    note_unknown_content(&mut pin, request, existing.as_deref());
 
     let mut draft = Draft::new(pin, existing, context.peers);
     if is_everywhere(&draft.pin) {

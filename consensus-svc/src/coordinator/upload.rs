@@ -2,6 +2,7 @@
 
 use pinfold_common::model::factors::Factors;
 use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::privacy::PRIVACY_VERSION;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::{AllocateCall, AllocateReply};
 use pinfold_proto::ids::PeerBytes;
@@ -9,6 +10,7 @@ use pinfold_proto::{monitor, types};
 
 use crate::allocation::{Allocator, shortage};
 use crate::cluster::{Cluster, Origin, Retry};
+use crate::pinset::privacy;
 use crate::pinset::versions;
 
 /// Chooses the peers that receive the blocks of an upload. A follower forwards the request to the leader.
@@ -18,6 +20,11 @@ pub(super) async fn allocate(
     request: AllocateCall,
     origin: Origin,
 ) -> Result<AllocateReply> {
+    // A leader with the previous release would not know the option.
+    if request.options.as_ref().is_some_and(types::PinOptions::private) {
+        let facts = cluster.state.facts();
+        privacy::check_members(&facts.settings, &facts.peers)?;
+    }
     cluster.at_leader(origin, &request, Retry::IfForwarded, |_term| choose(cluster, allocator, request.clone())).await
 }
 
@@ -66,6 +73,9 @@ pub(super) fn adapt_to_older_members(cluster: &Cluster, request: &mut PinRequest
         && !versions::all_have(&facts.peers, versions::LINK_RESULTS)
     {
         upload.link = None;
+    }
+    if !versions::all_have(&facts.peers, PRIVACY_VERSION) {
+        request.options.privacy.take_if(|privacy| !privacy.is_private());
     }
 }
 

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 use super::Services;
 use crate::cluster::{Origin, unreadable};
 use crate::membership;
+use crate::pinset::privacy;
 use crate::raft;
 use crate::raft::RaftConfig;
 use crate::store;
@@ -123,6 +124,8 @@ async fn watch(services: &Services, replies: mpsc::Sender<Result<WatchReply, Sta
                 not_ready_reason: readiness.err().unwrap_or_default(),
                 log_levels: log_levels.borrow_and_update().to_string(),
                 repair_bytes_per_second,
+                has_private: facts.has_private,
+                has_had_private: facts.has_private || privacy::was_used(&facts.settings),
             }
         };
         if last_sent.as_ref() != Some(&now) {

@@ -15,6 +15,7 @@ use super::secret_change::SecretChange;
 use super::{Membership, clones, has_same_description, propose, rendezvous, replacement};
 use crate::cluster::{Cluster, Origin, Route};
 use crate::config::{KnownPeer, MAX_NAME_BYTES};
+use crate::pinset::privacy;
 use crate::pinset::{PeerTable, versions};
 use crate::raft::Admitter;
 use crate::store::Facts;
@@ -114,6 +115,14 @@ fn check_joiner(own_version: &str, request: &JoinCall, facts: &Facts, joiner: &P
             ),
         ));
     }
+    if request.stores_in_kubo && facts.has_private {
+        let why =
+            "this cluster has private content, and Kubo gives every block to anybody; set ipfs.backend to embedded";
+        return Err(Error::new(
+            Code::Incompatible,
+            format!("join: peer {joiner} stores its blocks in Kubo, but {why}"),
+        ));
+    }
     check_description(request)?;
     if !request.cluster_id.is_empty() && request.cluster_id != *cluster_id {
         return Err(Error::new(
@@ -209,6 +218,11 @@ async fn admit_here(membership: &Membership, request: JoinCall, joiner: PeerId, 
             removed => drop(removed?),
         }
     }
+    if privacy::stores_in_kubo(&facts.settings, &joiner.into()) != request.stores_in_kubo {
+        let mark = privacy::kubo_mark(&joiner.into(), request.stores_in_kubo);
+        propose(cluster, term, Kind::Setting(mark)).await?;
+    }
+
     let peer = types::Peer {
         peer_id: joiner.to_bytes(),
         node_id: request.node_id,

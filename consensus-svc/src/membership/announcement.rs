@@ -15,6 +15,7 @@ use tonic::transport::Channel;
 use super::joining::{ask_leader, join_call};
 use super::{Membership, admission, has_same_description};
 use crate::cluster::{Cluster, Leader};
+use crate::pinset::privacy;
 
 /// Pause between attempts to update this peer's row. It starts at the lower value and doubles up to the upper one.
 const ANNOUNCE_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
@@ -68,7 +69,9 @@ fn is_announced(cluster: &Cluster) -> bool {
     let facts = cluster.state.facts();
     let Some(row) = facts.peers.node(cluster.node_id) else { return false };
     let own = types::Peer { node_id: cluster.node_id, ..cluster.config.own_row() };
-    cluster.leadership.borrow().caught_up && has_same_description(row, &own)
+    cluster.leadership.borrow().caught_up
+        && has_same_description(row, &own)
+        && privacy::stores_in_kubo(&facts.settings, &cluster.own_bytes) == cluster.config.stores_in_kubo
 }
 
 /// Waits until this peer's row differs from what it announces, or until the leader no longer reaches it.

@@ -17,6 +17,7 @@ use rand::RngCore as _;
 use crate::cluster::{Cluster, Leader};
 use crate::config::Config;
 use crate::error::{Error, Result};
+use crate::pinset::privacy;
 use crate::pinset::{JOINER_BIT, PeerTable};
 use crate::raft::NodeAndPeer;
 
@@ -117,7 +118,15 @@ pub async fn found(cluster: Arc<Cluster>, cluster_id: Vec<u8>, shutdown: Shutdow
             if let Leader::This { term } = leader {
                 let command = Kind::Found(storage::Found { cluster_id: cluster_id.clone(), founders: rows(&cluster) });
                 match cluster.propose(term, command).await {
-                    Ok(_) => tracing::info!(cluster = hex::encode(&cluster_id), "founded a cluster"),
+                    Ok(_) => {
+                        tracing::info!(cluster = hex::encode(&cluster_id), "founded a cluster");
+                        if cluster.config.stores_in_kubo {
+                            // If this fails, the announcement of this peer repeats it.
+                            let _ = cluster
+                                .propose(term, Kind::Setting(privacy::kubo_mark(&cluster.own_bytes, true)))
+                                .await;
+                        }
+                    }
                     Err(error) => tracing::debug!(%error, "cannot create the cluster yet"),
                 }
                 tokio::time::sleep(FOUND_PAUSE).await;

@@ -300,6 +300,7 @@ pub fn join_call(config: &Config, cluster_id: Vec<u8>, node_id: u64) -> JoinCall
         cluster_id,
         node_id,
         instance: config.instance,
+        stores_in_kubo: config.stores_in_kubo,
         ..JoinCall::default()
     }
 }

@@ -67,7 +67,12 @@ async fn first_missing(config: &Config, channels: &Channels, cids: Vec<Vec<u8>>,
     let look_up = |cid: Vec<u8>| {
         let mut own = own.clone();
         async move {
-            let asking = own.provides(ProvidesCall { cid: cid.clone(), needs_pin: true, needs_recursive_pin });
+            let asking = own.provides(ProvidesCall {
+                cid: cid.clone(),
+                needs_pin: true,
+                needs_recursive_pin,
+                for_stranger: false,
+            });
             let reply = call("look for the old content on this peer", ASK_DEADLINE, asking).await;
             reply.map(|reply| (cid, reply.found))
         }

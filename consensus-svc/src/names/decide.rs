@@ -2,6 +2,7 @@
 
 use pinfold_common::ids::optional_cid;
 use pinfold_common::model::names::{self, no_such_name, pinned};
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
@@ -28,6 +29,8 @@ pub struct Context<'a> {
     pub now: Timestamp,
     /// A key that nobody has used.
     pub new_key: &'a [u8],
+    /// The privacy of a new name.
+    pub default_privacy: Privacy,
 }
 
 pub fn subject(change: &Change) -> &str {
@@ -56,7 +59,7 @@ pub fn decide(change: &Change, context: &Context) -> Result<Name> {
 
     let before = name.clone();
     apply(&mut name, change, context)?;
-    if name.ttl_seconds != before.ttl_seconds && !name.removed {
+    if (name.ttl_seconds, name.private) != (before.ttl_seconds, before.private) && !name.removed {
         name.sequence = next_sequence(name.sequence, context.now);
     }
     if let Some(removed) = context.names.get(label).filter(|stored| stored.removed) {
@@ -101,6 +104,7 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
                 return Err(Error::invalid(format!("the name {label} is reserved for previews")));
             }
             let mut name = settings::new_name(label, name_of(context.requester), context.new_key)?;
+            name.private = context.default_privacy.is_private() && !is_for_everybody(change);
             // This key name marks the default key that all administrators share, whatever becomes of its owner.
             if label == names::key::DEFAULT && context.requester.is_some_and(|requester| requester.is_admin) {
                 label.clone_into(&mut name.key_name);
@@ -109,6 +113,11 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
             Ok(name)
         }
     }
+}
+
+/// Whether a change makes a name share or mirror pins.
+fn is_for_everybody(change: &Change) -> bool {
+    matches!(change, Change::Configure(request) if request.sharing.is_some() || request.mirror_space_bytes.is_some())
 }
 
 fn check_room(context: &Context) -> Result<()> {
@@ -151,6 +160,7 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
                 owner: old.owner,
                 revision: old.revision,
                 released: old.released,
+                private: old.private,
                 records: if old.mirroring.is_some() { Vec::new() } else { old.records },
                 removed: true,
                 ..Name::default()
@@ -194,13 +204,26 @@ fn apply_due_settings(name: &mut Name, request: &PublishName, context: &Context)
     let mut configured = name.clone();
     let all = names::configuration(&name.name, asked);
     settings::configure(&mut configured, &all, context.names, context.requester, context.new_key)?;
+    if request.preview && name.private != configured.private && names::pinned(name).next().is_some() {
+        let (label, privacy) = (&name.name, Privacy::of(name.private).name());
+        return Err(Error::rejected(format!(
+            "a preview is {privacy} like its name; `ctl name set {label}` changes that for all versions"
+        )));
+    }
+
+    // A name becomes private at once. It becomes public only when it has left its private version.
+    let becomes_public = name.private && !configured.private && !request.preview;
+    name.private = configured.private || becomes_public;
+    let asked = &PublishSettings { private: becomes_public.then_some(false), ..asked.clone() };
     if request.preview {
+        settings::check_privacy(name)?;
         return Ok(Some(asked.clone()));
     }
     if name.versions.is_empty() || request.cid == names::current(name) {
         *name = configured;
         return Ok(None);
     }
+    settings::check_privacy(name)?;
     name.replication_factor_min = configured.replication_factor_min;
     name.replication_factor_max = configured.replication_factor_max;
     Ok(Some(PublishSettings { replication_factor_min: None, replication_factor_max: None, ..asked.clone() }))

@@ -19,7 +19,9 @@ use std::time::Duration;
 
 use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
 use pinfold_common::model::names::{current, holder, key, no_such_name, pinned};
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::pin::{PinOptions, PinRequest, check_requester};
+use pinfold_common::model::requests::Requests;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
@@ -35,6 +37,7 @@ use crate::coordinator::Coordinator;
 use crate::pinset::Outcome;
 use crate::pinset::names::Names;
 use crate::pinset::owners::restricted_user;
+use crate::pinset::privacy;
 use crate::space::charges;
 use crate::space::limits::account;
 use crate::store::Facts;
@@ -156,9 +159,26 @@ impl Registry {
         let (change, requester) = self.admit(&request)?;
         let names = self.names();
         let new_key = key::generate()?;
-        let context =
-            Context { names: &names, requester: requester.as_ref(), now: Timestamp::now(), new_key: &new_key };
-        Ok(ChangeNameReply { name: Some(shown(&decide(change, &context)?, false)), index })
+        let default_privacy = Privacy::of(request.private_by_default);
+        let context = Context {
+            names: &names,
+            requester: requester.as_ref(),
+            now: Timestamp::now(),
+            new_key: &new_key,
+            default_privacy,
+        };
+        let after = decide(change, &context)?;
+        self.check_privacy(&after)?;
+        Ok(ChangeNameReply { name: Some(shown(&after, false)), index })
+    }
+
+    /// Fails if a name becomes private, and a member cannot keep that.
+    fn check_privacy(&self, after: &Name) -> Result<()> {
+        let facts = self.cluster.state.facts();
+        if !after.private || facts.names.get(&after.name).is_some_and(|before| before.private) {
+            return Ok(());
+        }
+        privacy::check_members(&facts.settings, &facts.peers)
     }
 
     /// A follower forwards the request to the leader. It is repeated if the leader changes.
@@ -175,7 +195,7 @@ impl Registry {
         };
         let retry =
             if matches!(change, Change::Remove(_)) { Retry::UnlessDone(&reply_if_removed) } else { Retry::Always };
-        let as_leader = |term| self.change_as_leader(term, change, requester.as_ref(), request.as_read.as_ref());
+        let as_leader = |term| self.change_as_leader(term, change, requester.as_ref(), &request);
         self.cluster.at_leader(origin, &request, retry, as_leader).await
     }
 
@@ -184,8 +204,9 @@ impl Registry {
         term: u64,
         change: &Change,
         requester: Option<&Requester>,
-        as_read: Option<&Name>,
+        request: &ChangeNameCall,
     ) -> Result<ChangeNameReply> {
+        let as_read = request.as_read.as_ref();
         let mut turn = self.turn.lock().await;
         // A refusal is right only if this peer still leads, and knows all earlier changes.
         let read_index = self.cluster.raft.read_index_in_term(term).await?;
@@ -193,9 +214,11 @@ impl Registry {
 
         let names = self.names();
         let new_key = key::generate()?;
-        let context = Context { names: &names, requester, now: Timestamp::now(), new_key: &new_key };
+        let default_privacy = Privacy::of(request.private_by_default);
+        let context = Context { names: &names, requester, now: Timestamp::now(), new_key: &new_key, default_privacy };
         let before = names.get(subject(change)).map(Arc::as_ref);
         let mut after = decide(change, &context)?;
+        self.check_privacy(&after)?;
         if let Some(read) = as_read {
             condition::check(change, read, before)?;
         }
@@ -229,8 +252,15 @@ impl Registry {
         Ok(ChangeNameReply { name: Some(in_effect(&after, false, &self.cluster.state.facts())), index })
     }
 
-    /// Pins the versions that are new, or all of them if the number of copies has changed.
+    /// Pins the versions that are new, or all of them if the number of copies or the privacy has changed.
     async fn pin_changes(&self, before: Option<&Name>, after: &Name) -> Result<()> {
+        if before.is_some_and(|before| before.private != after.private) {
+            let mut versions: Vec<&CidBytes> = pinned(after).collect();
+            if after.private {
+                versions.extend(self.leftovers(after).await?);
+            }
+            return self.pin(after, versions).await;
+        }
         let factors = |name: &Name| (name.replication_factor_min, name.replication_factor_max);
         let is_pinned = |cid: &CidBytes| {
             before.is_some_and(|before| factors(before) == factors(after) && pinned(before).any(|own| own == cid))
@@ -238,11 +268,27 @@ impl Registry {
         self.pin(after, pinned(after).filter(|cid| !is_pinned(cid)).collect()).await
     }
 
-    /// Pins the versions that are not pinned for this name.
+    /// The versions that a name has given up, but that are still pinned for it. A restore can bring back such pins.
+    async fn leftovers<'a>(&self, name: &'a Name) -> Result<Vec<&'a CidBytes>> {
+        let mut found: Vec<&CidBytes> = name.released.iter().map(|version| version.cid()).collect();
+        for cid in name.versions.iter().map(|version| version.cid()) {
+            if found.contains(&cid) || pinned(name).any(|kept| kept == cid) {
+                continue;
+            }
+            let pin = self.cluster.state.get(cid).await.map_err(unreadable)?;
+            if pin.is_some_and(|pin| Requests::without_labels(&pin).of_owner(&holder(name).user).is_some()) {
+                found.push(cid);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Pins the versions that are not pinned for this name, or with another privacy.
     async fn pin_missing(&self, name: &Name) -> Result<()> {
         for cid in pinned(name) {
             let pin = self.cluster.state.get(cid).await.map_err(unreadable)?;
-            if !pin.is_some_and(|pin| pin.owners.contains(&holder(name).user)) {
+            let requests = pin.as_ref().map(Requests::without_labels).unwrap_or_default();
+            if requests.of_owner(&holder(name).user).is_none_or(|own| own.is_private() != name.private) {
                 self.pin(name, vec![cid]).await?;
             }
         }
@@ -258,12 +304,16 @@ impl Registry {
             name: name.name.clone(),
             replication_factor_min: name.replication_factor_min,
             replication_factor_max: name.replication_factor_max,
+            privacy: Some(Privacy::of(name.private)),
             ..PinOptions::default()
         };
         let mut seen = HashSet::new();
         let mut requests = Vec::new();
         for cid in cids.into_iter().filter(|cid| seen.insert(*cid)) {
+            let is_known = name.versions.iter().any(|version| version.cid() == cid)
+                || self.cluster.state.get(cid).await.map_err(unreadable)?.is_some();
             requests.push(PinRequest {
+                is_known,
                 options: options.clone(),
                 requester: Some(holder(name)),
                 user_allocations: preferred.clone(),

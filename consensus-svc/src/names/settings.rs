@@ -62,6 +62,12 @@ pub fn configure(
     set_source(name, request)?;
     name.keep = request.keep.unwrap_or(name.keep);
     name.site = request.site.unwrap_or(name.site);
+    name.private = request.private.unwrap_or(name.private);
+    if let Some(waiting) =
+        name.pending.as_mut().and_then(|pending| pending.settings.as_mut()).filter(|_| request.private.is_some())
+    {
+        waiting.private = None;
+    }
     if request.remove_previews {
         name.previews.clear();
     }
@@ -239,8 +245,22 @@ fn check(name: &Name, all: &Names) -> Result<()> {
     if name.replication_factor_min != 0 && name.replication_factor_max != 0 {
         Factors::new(name.replication_factor_min, name.replication_factor_max, Factors { min: -1, max: -1 })?;
     }
+    check_privacy(name)?;
     check_filters(name)?;
     check_against_others(name, all)
+}
+
+pub fn check_privacy(name: &Name) -> Result<()> {
+    let label = &name.name;
+    let why = match name.domains.first() {
+        _ if !name.private => return Ok(()),
+        Some(domain) => {
+            format!("have the domain {domain}; use `ctl name set {label}` with --public or --remove-domain")
+        }
+        None if name.sharing.is_some() || name.mirroring.is_some() => "share or mirror pins".to_owned(),
+        None => return Ok(()),
+    };
+    Err(Error::rejected(format!("{label} cannot be private and {why}")))
 }
 
 fn check_filters(name: &Name) -> Result<()> {

@@ -3,6 +3,7 @@
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
+use pinfold_common::formats::export::PrivatePins;
 use pinfold_common::formats::json::{PinSource, PinWriter};
 use pinfold_common::formats::pin_object::PinObjectLine;
 use pinfold_common::machine::partial_file::PartialFile;
@@ -21,17 +22,19 @@ pub async fn run(folder: &StateFolder, arguments: &ExportArgs) -> Result<()> {
 /// `scratch` is the path for a temporary folder.
 pub async fn run_on(from: &Path, scratch: &Path, arguments: &ExportArgs) -> Result<()> {
     let state = OfflineState::open(from, scratch).await?;
+    let mut private_pins = PrivatePins::new(arguments.without_privacy);
     let written = match arguments.file.as_deref() {
-        None => match write(&state, &mut BufWriter::new(io::stdout().lock())).await {
+        None => match write(&state, &mut private_pins, &mut BufWriter::new(io::stdout().lock())).await {
             // The reader may close the pipe early, as in `state export | head`. This is not an error.
             Err(Failed::Write(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             Err(failed) => Err(failed.into_error(Path::new("standard output"))),
             Ok(()) => Ok(()),
         },
-        Some(path) => to_file(&state, path).await,
+        Some(path) => to_file(&state, &mut private_pins, path).await,
     };
     if written.is_ok() {
         print_summary(&state);
+        private_pins.note().iter().for_each(|note| eprintln!("{note}"));
     }
     state.close().await;
     written
@@ -51,21 +54,23 @@ impl Failed {
     }
 }
 
-async fn to_file(state: &OfflineState, path: &Path) -> Result<()> {
+async fn to_file(state: &OfflineState, private_pins: &mut PrivatePins, path: &Path) -> Result<()> {
     let failed = |error: io::Error| io_failed("write", path, &error);
     let mut file = PartialFile::create(path).map_err(failed)?;
-    write(state, &mut file).await.map_err(|failure| failure.into_error(path))?;
+    write(state, private_pins, &mut file).await.map_err(|failure| failure.into_error(path))?;
     file.finish().map_err(failed)
 }
 
-async fn write(state: &OfflineState, out: &mut impl Write) -> Result<(), Failed> {
+async fn write(state: &OfflineState, private_pins: &mut PrivatePins, out: &mut impl Write) -> Result<(), Failed> {
     let mut after = Vec::new();
     let mut lines = Vec::new();
     let mut writer = PinWriter::default();
     loop {
         let chunk = state.list(&after).await.map_err(|error| Failed::Read(error.into()))?;
         for pin in changes::decode(&chunk).map_err(|error| Failed::Read(error.into()))? {
-            writer.append(&mut lines, &pin, PinSource::Export).map_err(|error| Failed::Read(error.into()))?;
+            writer
+                .append(&mut lines, &private_pins.prepare(pin), PinSource::Export)
+                .map_err(|error| Failed::Read(error.into()))?;
         }
         out.write_all(&lines).map_err(Failed::Write)?;
         lines.clear();

@@ -64,6 +64,9 @@ pub struct ExportArgs {
     /// Folder to read instead of raft/, such as raft.old.0 or a backup
     #[arg(long, value_name = "FOLDER")]
     pub from: Option<PathBuf>,
+    /// Write private pins like public ones. Whoever imports this export makes them public
+    #[arg(long)]
+    pub without_privacy: bool,
 }
 
 #[derive(Clone, Debug, Default, Args)]
@@ -160,7 +163,9 @@ async fn restore(config: &Config, folder: &StateFolder, arguments: RestoreArgs) 
         count(manifest.pins, "pin"),
         manifest.index
     );
-    recover::run(config, folder, &RecoverArgs { force: arguments.force, from: Some(from) }).await
+    recover::run(config, folder, &RecoverArgs { force: arguments.force, from: Some(from) }).await?;
+    eprintln!("{}", pinfold_common::model::privacy::AS_IN_BACKUP);
+    Ok(())
 }
 
 fn clean(config: &OfflineConfig, folder: StateFolder, arguments: &CleanArgs) -> Result<()> {

@@ -14,6 +14,7 @@ mod objects;
 mod outcome;
 pub mod owners;
 mod peers;
+pub mod privacy;
 pub mod removals;
 pub mod reservations;
 pub mod share;

@@ -6,6 +6,8 @@ use std::num::NonZeroU64;
 
 use pinfold_common::model::names::holding_name;
 use pinfold_common::model::pin::MAX_ORIGINS;
+use pinfold_common::model::pin::Privacy;
+use pinfold_common::model::privacy;
 use pinfold_common::model::request::{Copies, Expiry, Kind, NOBODY, Needs, Owner, Request, Succession};
 use pinfold_common::model::requests::Requests;
 use pinfold_common::{Code, Error, Result};
@@ -68,7 +70,9 @@ pub fn add_object(requests: &mut Requests, request: Request) {
         return requests.0.push(Request { kind: Kind::Objects(NonZeroU64::MIN), needs, ..request });
     };
     let earlier = &mut requests.0[at];
-    earlier.needs = earlier.needs.with(needs);
+    // A further object inherits its privacy, unless it replaces a private one.
+    let privacy = Privacy::of(earlier.is_private() || needs.privacy.is_private());
+    earlier.needs = Needs { privacy, ..earlier.needs.with(needs) };
     earlier.kind = Kind::Objects(NonZeroU64::MIN.saturating_add(earlier.objects()));
 
     add_origins(&mut earlier.labels, request.labels.origins);
@@ -143,6 +147,20 @@ pub fn attributed(pin: &Pin, objects: Vec<UserObjects>) -> Option<Pin> {
 pub fn override_copies(requests: &mut Requests, copies: Copies) {
     for request in &mut requests.0 {
         request.needs.copies = copies;
+    }
+}
+
+/// Gives the requests that count as the requester's own this privacy.
+pub fn set_privacy(requests: &mut Requests, requester: Option<&Requester>, privacy: Privacy) {
+    for request in requests.0.iter_mut().filter(|request| privacy::is_own(request, requester)) {
+        request.needs.privacy = privacy;
+    }
+}
+
+/// Makes all requests private, except those of names. Only administrators may do this.
+pub fn make_private(requests: &mut Requests) {
+    for request in requests.0.iter_mut().filter(|request| holding_name(request.owner.as_str()).is_none()) {
+        request.needs.privacy = Privacy::Private;
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use pinfold_common::model::request::{Owner, Request};
 use pinfold_common::model::requests::Requests;
 use pinfold_proto::storage::Unpin;
+use pinfold_proto::types::PinOptions;
 use pinfold_proto::types::{Pin, Removal, Time};
 
 /// When requests were removed.
@@ -28,9 +29,13 @@ fn removal(pin: &Pin, request: Request, unpin: &Unpin, moment: Moment) -> Remova
     let for_objects = request.is_for_objects();
     // Only its own user or an administrator can remove a pin object.
     let owner = if request.is_unattributed() { unpin.user.clone() } else { request.owner.as_str().to_owned() };
-    // A purge also removes the name and the other options, so only the CID is remembered.
-    let remembered =
-        if unpin.purge { Pin { cid: pin.cid.clone(), ..Pin::default() } } else { Requests(vec![request]).part_of(pin) };
+    // A purge also removes the name and the other options, so only the CID and the privacy are remembered.
+    let options = request.is_private().then(|| PinOptions { private: Some(true), ..PinOptions::default() });
+    let remembered = if unpin.purge {
+        Pin { cid: pin.cid.clone(), options, ..Pin::default() }
+    } else {
+        Requests(vec![request]).part_of(pin)
+    };
     Removal {
         pin: Some(remembered),
         time: Some(Time { seconds: moment.seconds, nanos: 0 }),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::known_size;
+use pinfold_common::model::privacy::has_private_request;
 use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::storage::Tally;
@@ -23,12 +24,15 @@ pub enum Subject {
     Peer(PeerBytes),
     /// The pins that are allocated to this many peers.
     Copies(u32),
+    /// The pins that have a private request, each with one copy.
+    Private,
 }
 
 impl Subject {
     pub fn to_bytes(&self) -> Vec<u8> {
         match self {
             Subject::All => b"a".to_vec(),
+            Subject::Private => b"s".to_vec(),
             Subject::User(name) => [b"u", name.as_bytes()].concat(),
             Subject::Peer(peer) => [b"p", &peer[..]].concat(),
             Subject::Copies(count) => [b"c", &count.to_be_bytes()[..]].concat(),
@@ -38,6 +42,7 @@ impl Subject {
     pub fn from_bytes(bytes: &[u8]) -> Option<Subject> {
         match bytes.split_first()? {
             (b'a', []) => Some(Subject::All),
+            (b's', []) => Some(Subject::Private),
             (b'u', name) => String::from_utf8(name.to_vec()).ok().map(Subject::User),
             (b'p', peer) => Some(Subject::Peer(peer.into())),
             (b'c', count) => Some(Subject::Copies(u32::from_be_bytes(count.try_into().ok()?))),
@@ -66,6 +71,9 @@ impl Tallies {
         let is_everywhere = pin.options.as_ref().is_some_and(|options| options.replication_factor_max == -1);
         let copies = if is_everywhere { -1 } else { pin.allocations.len() as i32 };
         self.change(Subject::All, sign, tally(pin, copies));
+        if has_private_request(pin) {
+            self.change(Subject::Private, sign, tally(pin, 1));
+        }
         if copies > 0 {
             self.change(Subject::Copies(copies.unsigned_abs()), sign, tally(pin, copies));
             for peer in &pin.allocations {

@@ -176,6 +176,7 @@ fn the_options_of_a_pin_never_appear_on_another() {
         pin_update: vec![1],
         origins: vec![vec![4, 127, 0, 0, 1]],
         shard_size_bytes: 9,
+        private: None,
     };
     let plain = pin(0).options.unwrap();
     let pins: Vec<types::Pin> = (1..=6)

@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 
 use pinfold_common::ids::shorten;
+use pinfold_common::model::privacy::{PRIVACY_VERSION, has_private_request};
 use pinfold_common::rpc::wire_version::minor;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::storage;
@@ -42,6 +43,15 @@ pub const VOTES_BY_ZONE: u32 = 7;
 /// Minor version of `ChangeUploads`.
 pub const UNPINNED_UPLOADS: u32 = pinfold_common::model::reservation::RECORDS_VERSION;
 
+fn has_privacy(put: &storage::Put) -> bool {
+    put.pin.iter().any(|pin| has_private_request(pin) || pin.asks_network)
+}
+
+fn has_privacy_settings(accounts: &types::Accounts) -> bool {
+    accounts.link_generation > 0
+        || accounts.users.iter().any(|user| user.default_privacy != 0 || user.link_generation > 0)
+}
+
 fn has_root_holders(put: &storage::Put) -> bool {
     put.pin.as_ref().is_some_and(|pin| !pin.root_holders.is_empty())
 }
@@ -56,6 +66,9 @@ pub fn needed_by(command: &Kind) -> u32 {
         Kind::SetAccounts(set) if set.accounts.iter().any(|accounts| !accounts.removed_users.is_empty()) => {
             REMOVED_USERS
         }
+        Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_privacy) => PRIVACY_VERSION,
+        Kind::SetName(set) if set.value.iter().any(|name| name.private) => PRIVACY_VERSION,
+        Kind::SetAccounts(set) if set.accounts.iter().any(has_privacy_settings) => PRIVACY_VERSION,
         Kind::ChangeUploads(_) => UNPINNED_UPLOADS,
         Kind::RequireVersion(require) => require.minor,
         Kind::PutMany(_)

@@ -35,7 +35,7 @@ async fn local_report(cluster: &Cluster, repin: &Repin) -> UsageReply {
 
     let with_pins = tallies.0.iter().filter_map(|(subject, tally)| match subject {
         Subject::User(name) if tally.pins > 0 => Some(name),
-        Subject::User(_) | Subject::All | Subject::Peer(_) | Subject::Copies(_) => None,
+        Subject::User(_) | Subject::All | Subject::Peer(_) | Subject::Copies(_) | Subject::Private => None,
     });
     let names: BTreeSet<&String> = with_pins.chain(facts.accounts.users.iter().map(|user| &user.name)).collect();
     let user = |name: &String| {

@@ -23,6 +23,7 @@ mod install;
 mod invited;
 mod ipfs;
 mod join;
+mod link;
 mod log;
 mod ls;
 mod migrate;
@@ -32,6 +33,7 @@ mod new_disk;
 pub mod original;
 mod peers;
 mod pin;
+mod privacy;
 mod program;
 mod publish;
 mod rebalance;
@@ -168,6 +170,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Add(arguments) => add::run(&global.connect().await?, encoding, *arguments).await,
         Command::Publish(arguments) => publish::run(&global.connect().await?, encoding, *arguments).await,
         Command::Name(command) => name::run(&global.connect().await?, encoding, command).await,
+        Command::Link(arguments) => link::run(&global, arguments).await,
         Command::Share(arguments) => share::run(&global.connect().await?, encoding, arguments).await,
         Command::Mirror(arguments) => mirror::run(&global, arguments).await,
         Command::Get(arguments) => get::run(&global.connect().await?, encoding, arguments).await,

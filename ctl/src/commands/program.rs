@@ -29,6 +29,7 @@ use super::init::Init;
 use super::install::Install;
 use super::ipfs::Ipfs;
 use super::join::Join;
+use super::link::Link;
 use super::log::Log;
 use super::ls::Ls;
 use super::migrate::arguments::Migrate;
@@ -233,10 +234,14 @@ pub enum Command {
     /// List, change and remove names, and go back to an earlier version
     #[command(subcommand)]
     Name(NameCommand),
+    /// Make a link with which somebody without an account can download one file or folder.
+    ///
+    /// The link works on every peer, also for private content. It names the content as it is now.
+    Link(Link),
     /// Publish a list of pins that volunteers can mirror, and keep it current.
     ///
     /// The list has CIDs and sizes, names only on request, and no metadata or owners. A filter does not hide the
-    /// other pins, because a public cluster serves and announces all of them.
+    /// other public pins, because a public cluster serves and announces all of them. Private pins are never listed.
     /// To stop sharing, use `ctl name rm`.
     Share(Share),
     /// Give some disk space to the content that another cluster shares.

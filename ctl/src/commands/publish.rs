@@ -15,6 +15,7 @@ use super::name::settings::Settings;
 use super::name::show::warn;
 use super::name::waiting::Waiting;
 use super::pin::bulk::retrying;
+
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::named::PinArg;
@@ -89,6 +90,9 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Out
         ..PublishName::default()
     };
 
+    let privacy = arguments.settings.privacy;
+    privacy.check(client).await?;
+    let before = privacy.name_now(client, &request.name).await;
     let prepared = retrying(|| async { client.names().prepare(request.clone()).await }).await?.into_inner();
     let published = if request.cid.is_empty() {
         let is_site = is_site_with(&prepared, request.settings.as_ref());
@@ -97,10 +101,19 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Out
         client.names().publish(request).await.map(Response::into_inner).map_err(Failure::from)
     };
     let name = published.map_err(|failure| with_hint_on_previews(failure, &prepared))?;
+    if privacy.private || (prepared.versions.is_empty() && !privacy.public) {
+        privacy.report_on_name(client, &name, &before).await?;
+    }
     if arguments.preview {
         return report_preview(client, encoding, &name).await;
     }
-    arguments.waiting.report(client, encoding, name).await
+    let label = name.name.clone();
+    arguments.waiting.report(client, encoding, name).await?;
+    // A name becomes public only when it moves.
+    if privacy.public && before.private {
+        privacy.report_on_name(client, &privacy.name_now(client, &label).await, &before).await?;
+    }
+    Ok(())
 }
 
 /// Returns the CID that the argument stands for, or `None` if it is a file or a folder.
@@ -165,7 +178,7 @@ async fn report_preview(client: &Client, encoding: Encoding, name: &Name) -> Out
     let preview =
         name.previews.first().ok_or_else(|| Failure::local("reading the answer", "the preview is missing"))?;
     let cid = text::cid(&preview.cid);
-    let address = match gateway::url(client).await {
+    let address = match gateway::url(client).await.filter(|_| !name.private) {
         Some(gateway) => text::preview_url(name, &preview.cid, &gateway, gateway::has_subdomains(&gateway).await),
         None => format!("ipfs://{cid}/"),
     };

@@ -67,6 +67,7 @@ pub async fn run(client: &Client, encoding: Encoding, command: Uploads) -> Outco
 }
 
 async fn link(client: &Client, encoding: Encoding, arguments: Link) -> Outcome {
+    arguments.options.privacy.check(client).await?;
     let request = CreateUploadLinkRequest {
         max_bytes: arguments.max_size,
         lifetime_seconds: arguments.lifetime.as_secs().max(1),
@@ -107,7 +108,7 @@ async fn ls(client: &Client, encoding: Encoding) -> Outcome {
             Encoding::Json => output::print_json(&json!({
                 "id": id, "owner": upload.owner, "state": state, "reserved": charged_bytes(upload),
                 "description": upload.description, "name": upload.name, "began": began, "expires": expires,
-                "kept": is_kept(upload), "roots": roots, "peers": peers,
+                "kept": is_kept(upload), "roots": roots, "peers": peers, "private": upload.private,
             })),
             Encoding::Text => output::print(&(one_line(&texts.join(" | ")) + "\n")),
         })

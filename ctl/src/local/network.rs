@@ -20,7 +20,7 @@ pub enum Network {
     Off,
     /// Fetch content from the IPFS network, and publish nothing
     Fetch,
-    /// Also serve and announce the pins of all users. This cannot be undone
+    /// Also serve and announce the public pins of all users. This cannot be undone
     Public,
 }
 
@@ -77,7 +77,9 @@ pub fn describe(file: &File) -> Option<String> {
     }
     let network = file.string(NETWORK).ok()?;
     if network == "public" {
-        return Some("public (anybody can find and read the pins of all users; this cannot be undone)".to_owned());
+        return Some(
+            "public (anybody can find and read the public pins of all users; this cannot be undone)".to_owned(),
+        );
     }
 
     let has = |key: &str| file.strings(key).is_ok_and(|list| !list.is_empty());

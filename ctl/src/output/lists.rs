@@ -4,6 +4,7 @@ use pinfold_common::formats::json::PinSource;
 use pinfold_common::ids;
 use pinfold_common::model::phrases::{owners, pin_size};
 use pinfold_common::model::pin::label;
+use pinfold_common::model::privacy::is_private;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::PinOptions;
@@ -73,11 +74,12 @@ fn pin_cells(pin: &types::Pin) -> Outcome<Vec<Cell>> {
         (-1, _) | (_, 0) => "all peers".to_owned(),
         (_, peers) => count(peers, "copy"),
     };
+    let name = if is_private(pin) { format!("[private] {}", label(pin)) } else { label(pin).to_owned() };
     Ok(vec![
         ids::cid_from_bytes(&pin.cid)?.into(),
         wanted.into(),
         pin_size(pin).into(),
-        label(pin).into(),
+        name.into(),
         owners(pin).into(),
         expires.into(),
         added.into(),

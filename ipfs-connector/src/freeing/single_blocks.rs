@@ -1,6 +1,7 @@
 //! Announces or deletes one block of the embedded node on request.
 
 use ipfs_network::Mode;
+use ipfs_node::Reader;
 use ipfs_node::{Goal, Release, Stage};
 use ipfs_unixfs::codec;
 use pinfold_common::{Cid, Error};
@@ -17,7 +18,7 @@ pub async fn announce(tracker: &Tracker, cid: Cid, user: Option<&str>) -> Result
     let not_here = || Err(Error::not_found("this peer does not serve the block").into());
     let Some(node) = tracker.node.embedded() else { return not_here() };
     let is_own = user.is_none() || owned::are_pinned_by(tracker, node, &[cid], user).await? == [true];
-    let is_held = matches!(node.needed(&[cid]).await?[..], [(true, Some(_))]);
+    let is_held = matches!(node.needed(&[cid], Reader::Stranger).await?[..], [(true, Some(_))]);
     if !is_own || !is_held || !matches!(node.read_public(&[cid]).await?[..], [Some(_)]) {
         return not_here();
     }
@@ -34,7 +35,7 @@ pub async fn remove(collector: &Collector, cid: Cid, only_checks: bool) -> Resul
     let readings = [&owned::readings(&raw)[..], &[cid]].concat();
     let holders = node.holders(&readings).await?;
     let pin = holders.pins().into_iter().min();
-    let is_awaited = matches!(node.needed(&[cid]).await?[..], [(true, None)]);
+    let is_awaited = matches!(node.needed(&[cid], Reader::Member).await?[..], [(true, None)]);
     let mut reply = RemoveBlockReply {
         found: is_stored || node.is_cached(&cid),
         is_needed: pin.is_some() || is_awaited || holders.has_held_parent(),

@@ -56,12 +56,12 @@ impl Holders {
         answers.into_iter().filter_map(|answer| answer.map_err(report).ok()).collect()
     }
 
-    /// Whether a pin on a peer that answers needs this block. Only embedded nodes can tell.
+    /// Whether a public pin on a peer that answers needs this block. Only embedded nodes can tell.
     pub async fn is_part_of_pin(&self, cid: &Cid) -> bool {
         let Ok(Ok(_turn)) = timeout(TURN_DEADLINE, self.turns.acquire()).await else { return false };
         let ask = |peer: &PeerInfo| {
             let channel = self.channels.to(ServiceKind::Connector, &peer.peer_id, &peer.addresses.connector);
-            let request = traced(KeepersCall { cid: cid.to_bytes(), user: None });
+            let request = traced(KeepersCall { cid: cid.to_bytes(), user: None, only_public: true });
             async move { call("ask what needs a block", PEER_DEADLINE, HoldingsClient::new(channel).keepers(request)).await }
         };
         let view = self.peers.current();
@@ -73,7 +73,7 @@ impl Holders {
     async fn ask_one(&self, peer: &PeerInfo, own_host: &str, cid: Option<&Cid>) -> Result<Neighbour> {
         let channel = self.channels.to(ServiceKind::Connector, &peer.peer_id, &peer.addresses.connector);
         let cid = cid.map(Cid::to_bytes).unwrap_or_default();
-        let request = traced(ProvidesCall { cid, ..ProvidesCall::default() });
+        let request = traced(ProvidesCall { cid, for_stranger: true, ..ProvidesCall::default() });
         let reply = call("find a holder", PEER_DEADLINE, HoldingsClient::new(channel).provides(request)).await?;
         let is_same_machine = host_of(peer) == own_host;
         // Ignore the loopback addresses of other machines, which would lead to the wrong gateway.

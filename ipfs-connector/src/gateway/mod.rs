@@ -70,7 +70,8 @@ impl GatewayPorts {
             let following = async {
                 loop {
                     let known = names.borrow_and_update().clone().unwrap_or_default();
-                    gateway.set_sites(known.iter().filter_map(site).chain(known.iter().flat_map(previews)));
+                    let public = || known.iter().filter(|name| !name.private);
+                    gateway.set_sites(public().filter_map(site).chain(public().flat_map(previews)));
                     if names.changed().await.is_err() {
                         return;
                     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
+use ipfs_node::Reader;
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::{Cid, Error};
@@ -13,6 +14,7 @@ use pinfold_proto::connector::{
     IncompleteReply, KeepersCall, KeepersReply, LacksCall, LacksReply, MeasureCall, MeasureReply, ProvidesCall,
     ProvidesReply, RemaindersCall, RemaindersReply, RemoveBlockCall, RemoveBlockReply, VerifyCall,
 };
+use pinfold_proto::connector::{PrivacyCall, PrivacyReply};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;
@@ -151,15 +153,25 @@ impl Holdings for HoldingsService {
     }
 
     async fn keepers(&self, request: Request<KeepersCall>) -> Result<Response<KeepersReply>, Status> {
-        let KeepersCall { cid, user } = request.into_inner();
-        Ok(Response::new(self.0.collector.holds.keepers(&cid_from_bytes(&cid)?, user.as_deref()).await?))
+        let KeepersCall { cid, user, only_public } = request.into_inner();
+        let reader = if only_public { Reader::Stranger } else { Reader::Member };
+        Ok(Response::new(self.0.collector.holds.keepers(&cid_from_bytes(&cid)?, user.as_deref(), reader).await?))
+    }
+
+    async fn privacy(&self, request: Request<PrivacyCall>) -> Result<Response<PrivacyReply>, Status> {
+        check_count(request.get_ref().roots.len())?;
+        Ok(Response::new(self.0.privacy.report(request.into_inner()).await?))
     }
 
     async fn provides(&self, request: Request<ProvidesCall>) -> Result<Response<ProvidesReply>, Status> {
-        let ProvidesCall { cid, needs_pin, needs_recursive_pin } = request.into_inner();
+        let ProvidesCall { cid, needs_pin, needs_recursive_pin, for_stranger } = request.into_inner();
         let needed_pin =
             if needs_recursive_pin { Some(PinMode::Recursive) } else { needs_pin.then_some(PinMode::Direct) };
         let found = match optional_cid(&cid)? {
+            Some(cid) if for_stranger => {
+                let run = self.0.node.get_run(&[cid], Reader::Stranger).await.map_err(ConnectorError::from)?;
+                run.iter().any(Option::is_some)
+            }
             Some(cid) => has_block(&self.0, &cid, needed_pin).await?,
             None => false,
         };

@@ -34,6 +34,7 @@ use crate::freeing::Collector;
 use crate::health::Health;
 use crate::layout::Layout;
 use crate::node::IpfsNode;
+use crate::privacy::PrivacyFollower;
 use crate::receiving::Uploads;
 use crate::tracker::Tracker;
 use crate::tracker::rescued::RescuedCopies;
@@ -44,6 +45,7 @@ pub struct Shared {
     pub tracker: Tracker,
     pub uploads: Uploads,
     pub collector: Collector,
+    pub privacy: PrivacyFollower,
     pub changed_statuses: ChangedStatuses,
     pub node: Arc<dyn IpfsNode>,
     pub health: Health,

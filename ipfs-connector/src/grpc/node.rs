@@ -10,8 +10,10 @@ use futures::future::join_all;
 use futures::stream::{self, BoxStream};
 use ipfs_network::swarm::{Connection, Traffic, identify};
 use ipfs_network::{Mode, Network};
+use ipfs_node::Reach;
 use pinfold_common::Error;
 use pinfold_common::address::parse_multiaddr;
+use pinfold_common::ids::parse_cid;
 use pinfold_common::ids::{MAX_PATH_BYTES, cid_from_bytes, shorten};
 use pinfold_proto::connector::node_server::Node;
 use pinfold_proto::connector::{
@@ -25,6 +27,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Shared;
 use crate::error::ConnectorError;
 use crate::node::{ForwardedCall, NodeError};
+use crate::privacy;
 use crate::providers;
 
 const MAX_DIALED_ADDRESSES: usize = 32;
@@ -60,8 +63,14 @@ impl Node for NodeService {
             let what = format!("path {:?}: must have 1 to {MAX_PATH_BYTES} bytes", shorten(&path));
             return Err(ConnectorError::Invalid(what).into());
         }
-        let cid = self.0.node.resolve(&path).await.map_err(ConnectorError::from)?;
-        Ok(Response::new(ResolveReply { cid: cid.to_bytes() }))
+        let root = path.split('/').take(3).find_map(|segment| parse_cid(segment).ok());
+        let resolved = match self.0.node.embedded().zip(root) {
+            Some((node, root)) if privacy::is_private(&self.0.tracker, &root).await? => {
+                node.resolve_within(&path, Reach::Cluster).await
+            }
+            Some(_) | None => self.0.node.resolve(&path).await,
+        };
+        Ok(Response::new(ResolveReply { cid: resolved.map_err(ConnectorError::from)?.to_bytes() }))
     }
 
     async fn look_up(&self, request: Request<ResolveCall>) -> Result<Response<Resolution>, Status> {

@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::Shared;
 use crate::names;
+use crate::privacy;
 
 pub(super) struct OutsideService {
     pub shared: Arc<Shared>,
@@ -47,10 +48,12 @@ impl Outside for OutsideService {
         let denylist = &self.shared.denylist;
         paths.iter().try_for_each(|path| denylist.check_content_path(path))?;
 
-        let reach = if offline { Reach::Cluster } else { Reach::Everywhere { max_outside_bytes: u64::MAX } };
+        let root = cid_from_bytes(&root)?;
+        let stays_home = offline || privacy::is_private(&self.shared.tracker, &root).await?;
+        let reach = if stays_home { Reach::Cluster } else { Reach::UNLIMITED };
         let caching = if fills_cache { Caching::ReadAndFill } else { Caching::Read };
         let displaced = Shutdown::new();
-        let source = self.node()?.blocks(cid_from_bytes(&root)?, reach, self.memory.reader(displaced.clone()));
+        let source = self.node()?.blocks(root, reach, self.memory.reader(displaced.clone()));
         let allowed = denylist.filter(AnyBlockSource::new(source.for_member().with_caching(caching)));
         let too_many = || Error::new(Code::Exhausted, "too much content is being read; try again");
         let blocks = displaced.race(allowed.blocks(cids)).await.ok_or_else(too_many)??;

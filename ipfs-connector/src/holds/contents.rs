@@ -2,11 +2,16 @@
 
 use std::collections::HashSet;
 
+use ipfs_node::Reader;
 use ipfs_node::Stage;
 use ipfs_unixfs::{is_leaf, stored_links};
 use pinfold_common::Cid;
+use pinfold_common::model::privacy;
 use pinfold_common::model::reservation::{as_raw, root_key};
+use pinfold_common::model::viewer::part_of_user;
 use pinfold_proto::connector::{ContentsReply, KeepersReply};
+use pinfold_proto::types::Pin;
+use prost::Message as _;
 use tokio::sync::mpsc;
 
 use super::Holds;
@@ -14,6 +19,7 @@ use crate::error::Result;
 use crate::hold_table::record_of;
 use crate::node::{IpfsNode, NodeError};
 use crate::tracker::owned;
+use crate::tracker::plan::item::Item;
 
 /// With Kubo, a listing ends after this many blocks, because they are remembered in memory.
 const MAX_KUBO_BLOCKS: usize = 1_000_000;
@@ -82,10 +88,15 @@ async fn list_in_kubo(node: &dyn IpfsNode, root: &Cid, found: &mpsc::Sender<Vec<
 
 impl Holds {
     /// `None` stands for all users.
-    pub async fn keepers(&self, cid: &Cid, user: Option<&str>) -> Result<KeepersReply> {
+    pub async fn keepers(&self, cid: &Cid, user: Option<&str>, reader: Reader) -> Result<KeepersReply> {
         let Some(node) = self.table.embedded() else { return Ok(KeepersReply::default()) };
+        if reader != Reader::Member && !node.needed(&[*cid], reader).await?.iter().any(|(is_needed, _)| *is_needed) {
+            return Ok(KeepersReply::default());
+        }
         let holders = node.holders(&owned::readings(&as_raw(cid))).await?;
-        let pins = owned::select(&self.tracker, holders.pins(), |item| owned::belongs_to(item, user)).await?;
+        let counts =
+            |item: &Item| owned::belongs_to(item, user) && (reader == Reader::Member || is_public_for(item, user));
+        let pins = owned::select(&self.tracker, holders.pins(), counts).await?;
         let mut holds = self.table.get(&holders.holds()).await?;
         holds.retain(|hold| Stage::UNPINNED.contains(&hold.stage) && user.is_none_or(|user| user == hold.user));
         Ok(KeepersReply {
@@ -93,4 +104,10 @@ impl Holds {
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
         })
     }
+}
+
+/// Whether a pin has a public request, of this user if there is one.
+fn is_public_for(item: &Item, user: Option<&str>) -> bool {
+    let public = Pin::decode(item.pin.as_slice()).ok().and_then(privacy::public_part);
+    public.is_some_and(|pin| user.is_none_or(|user| part_of_user(&pin, user).is_some()))
 }

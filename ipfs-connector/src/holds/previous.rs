@@ -13,6 +13,7 @@ use ipfs_blockstore::{ReadablePages, StoreError};
 use ipfs_node::{EmbeddedNode, Hold, Holding, Release, Stage};
 use pinfold_common::Cid;
 use pinfold_common::Error;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::reservation::{MAX_RECORDED_ROOTS, UNPINNED_SECONDS, hash_of_dags};
 use pinfold_common::rpc::channel::call;
 use pinfold_common::time::Timestamp;
@@ -204,7 +205,7 @@ impl Holds {
                 let upload = node.upload(&[], 0, Holding::Dags).await?;
                 let parts = link_from_directory(&upload, &tops).await?;
                 record.copies = vec![self.own_copy(&parts)];
-                upload.finish(with_record(hold, &record, Stage::Unconfirmed), &parts).await?;
+                upload.finish(with_record(hold, &record, Stage::Unconfirmed), &parts, Privacy::Public).await?;
             }
             self.table.update(described).await?;
         }
@@ -219,7 +220,7 @@ impl Holds {
             let stage = if lease.stage == Stage::Waiting { Stage::Unrecorded } else { lease.stage };
             let since = self.table.now() - (self.table.leases.now() - lease.since);
             let hold = Hold { id: 0, stage, since, ..lease };
-            node.store().save_hold(hold, &roots, None).await?;
+            node.store().save_hold(hold, &roots, Privacy::Public, None).await?;
             self.table.leases.end(&[lease.id]).await;
         }
         Ok(())
@@ -246,7 +247,7 @@ impl Holds {
             {
                 let hold = Hold { stage: Stage::Unrecorded, is_kept: true, user, bytes, ..Hold::default() };
                 let hold = Hold { since: self.table.now(), number: is_charged.into(), ..hold };
-                node.store().save_hold(hold, &tops, None).await?;
+                node.store().save_hold(hold, &tops, Privacy::Public, None).await?;
             }
         }
         Ok(())

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 
 use ipfs_node::{EmbeddedNode, Hold, Release, Stage};
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::reservation::{UNPINNED_SECONDS, identify};
 use pinfold_common::rpc::channel::call;
 use pinfold_common::time::Timestamp;
@@ -245,7 +246,7 @@ impl Holds {
             record,
             Stage::Recorded,
         );
-        node.store().save_hold(hold, &tops, None).await?;
+        node.store().save_hold(hold, &tops, Privacy::of(record.private), None).await?;
         Ok(())
     }
 }

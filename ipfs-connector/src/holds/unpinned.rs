@@ -4,6 +4,7 @@
 use futures::stream::{self, StreamExt as _};
 use ipfs_node::{Hold, Holding, Stage, Upload};
 use pinfold_common::Cid;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::reservation::{MAX_RECORDED_ROOTS, UNPINNED_SECONDS, hash_of_dags};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::connector::UploadTerms;
@@ -25,6 +26,7 @@ pub struct Unpinned {
     /// `None` while a member has 0.5.0.
     pub record: Option<Reservation>,
     pub kept_for: Option<String>,
+    pub privacy: Privacy,
 }
 
 impl Holds {
@@ -43,7 +45,7 @@ impl Holds {
         if hold.stage == Stage::Unrecorded && hold.is_kept {
             self.previous.list(&hold, &tops).await?;
         }
-        Ok((upload.finish(hold, &tops).await?, parts))
+        Ok((upload.finish(hold, &tops, unpinned.privacy).await?, parts))
     }
 
     /// Returns the ID of a lease for the DAGs below `tops`.

@@ -236,7 +236,7 @@ impl IpfsNode for KuboNode {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { dials_peers: true, answers_at_once: false }
+        Capabilities { dials_peers: true, answers_at_once: false, publishes_everything: true }
     }
 
     async fn id(&self) -> Result<NodeId> {

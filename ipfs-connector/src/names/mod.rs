@@ -52,7 +52,7 @@ pub fn error_of(failure: Failure) -> Error {
 }
 
 async fn report(consensus: &Channel, change: Change) -> Result<()> {
-    let request = ChangeNameCall { requester: None, change: Some(change), as_read: None };
+    let request = ChangeNameCall { requester: None, change: Some(change), ..ChangeNameCall::default() };
     call("report about a name", REPORT_DEADLINE, NamesClient::new(consensus.clone()).change(request)).await?;
     Ok(())
 }

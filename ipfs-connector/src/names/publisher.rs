@@ -61,7 +61,7 @@ impl Job<'_> {
 fn jobs(names: &[Name]) -> impl Iterator<Item = Job<'_>> {
     let now = Timestamp::now().seconds;
     names.iter().flat_map(move |name| {
-        let own = (!name.key.is_empty() && !name.versions.is_empty()).then_some(Job::Sign(name));
+        let own = (!name.key.is_empty() && !name.versions.is_empty() && !name.private).then_some(Job::Sign(name));
         let kept = name.records.iter().filter(move |kept| kept.expiry_seconds > now);
         own.into_iter().chain(kept.map(move |kept| Job::Repeat(name, kept)))
     })

@@ -114,7 +114,7 @@ impl Duties {
         rows: impl Iterator<Item = (&Vec<u8>, Option<&Item>)>,
         have_changed: bool,
     ) -> Result<()> {
-        let mode = |item: Option<&Item>| item.filter(|item| candidates.announces(item)).map(|item| item.mode);
+        let mode = |item: Option<&Item>| item.filter(|item| candidates.announces(item)).and_then(Item::public_mode);
         let pins: Vec<_> = rows.filter_map(|(cid, item)| Some((cid_from_bytes(cid).ok()?, mode(item)))).collect();
         Ok(self.announcer.set(&pins, have_changed).await?)
     }

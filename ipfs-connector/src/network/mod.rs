@@ -16,6 +16,7 @@ use ipfs_gateway::Denylist;
 use ipfs_network::exchange::{BlockExchange as _, Want};
 use ipfs_network::{Content, Mode, Network};
 use ipfs_node::EmbeddedNode;
+use ipfs_node::Reader;
 use ipfs_unixfs::{Verified, codec};
 use pinfold_common::model::peerset::{PeerInfo, PeerState, PeersHandle};
 use pinfold_common::model::pin::PinMode;
@@ -149,7 +150,7 @@ impl Content for ClusterContent {
     }
 
     async fn sizes(&self, cids: &[Cid]) -> Result<Vec<Option<u64>>> {
-        Ok(self.parts.node.needed(cids).await?.into_iter().map(|(_, size)| size).collect())
+        Ok(self.parts.node.needed(cids, Reader::Stranger).await?.into_iter().map(|(_, size)| size).collect())
     }
 
     async fn read(&self, cids: &[Cid]) -> Result<Vec<Option<Verified>>> {
@@ -159,10 +160,10 @@ impl Content for ClusterContent {
     async fn pin_modes(&self, cids: &[Cid]) -> Result<Vec<Option<PinMode>>> {
         let keys: Vec<Vec<u8>> = cids.iter().flat_map(equivalent_cids).map(|cid| cid.to_bytes()).collect();
         let items = self.rows(&keys).await?;
-        let needed = self.parts.node.needed(cids).await?;
+        let needed = self.parts.node.needed(cids, Reader::Stranger).await?;
         let mode = |(cid, (is_needed, _)): (&Cid, (bool, _))| {
             let pins = equivalent_cids(cid).filter_map(|cid| items.get(&cid.to_bytes().into()));
-            let modes = pins.filter(|item| item.assignment != Assignment::Removed).map(|item| item.mode);
+            let modes = pins.filter(|item| item.assignment != Assignment::Removed).filter_map(Item::public_mode);
             match modes.max_by_key(|mode| *mode == PinMode::Recursive) {
                 None if is_needed => Some(PinMode::Recursive),
                 strongest => strongest,
@@ -190,7 +191,7 @@ impl Content for ClusterContent {
 }
 
 /// The usual CIDs of a block. Others may ask for it by any of them.
-fn equivalent_cids(cid: &Cid) -> impl Iterator<Item = Cid> + use<> {
+pub fn equivalent_cids(cid: &Cid) -> impl Iterator<Item = Cid> + use<> {
     let cid = *cid;
     let hash = *cid.hash();
     let others = [Cid::new_v1(codec::RAW, hash), Cid::new_v1(codec::DAG_PB, hash)].into_iter().chain(Cid::new_v0(hash));

@@ -54,7 +54,7 @@ impl IpfsNode for AbsentNode {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { dials_peers: false, answers_at_once: true }
+        Capabilities { dials_peers: false, answers_at_once: true, publishes_everything: false }
     }
 
     fn absence(&self) -> Option<String> {

@@ -2,8 +2,10 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::TryStreamExt as _;
 use ipfs_node::EmbeddedNode;
 use multiaddr::Multiaddr;
+use pinfold_common::model::pin::Exposure;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::program::workers::Worker;
 use pinfold_common::{Cid, PeerId};
@@ -20,7 +22,7 @@ impl IpfsNode for EmbeddedNode {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { dials_peers: self.network().is_some(), answers_at_once: true }
+        Capabilities { dials_peers: self.network().is_some(), answers_at_once: true, publishes_everything: false }
     }
 
     fn embedded(&self) -> Option<&EmbeddedNode> {
@@ -73,6 +75,13 @@ impl IpfsNode for EmbeddedNode {
 
     async fn pin_rm(&self, cid: &Cid) -> Result<()> {
         EmbeddedNode::pin_rm(self, cid).await
+    }
+
+    async fn narrow_pin(&self, cid: &Cid) -> Result<()> {
+        let exposure = self.store().pin(cid).await?.map_or(Exposure::Nothing, |pin| pin.exposure);
+        EmbeddedNode::pin_rm(self, cid).await?;
+        let request = PinAdd { exposure, stays_home: true, ..PinAdd::new(*cid, PinMode::Direct) };
+        EmbeddedNode::pin_add(self, request).try_for_each(|_| std::future::ready(Ok(()))).await
     }
 
     async fn pin_state(&self, cid: &Cid) -> Result<PinState> {

@@ -55,6 +55,8 @@ pub struct Capabilities {
     pub dials_peers: bool,
     /// Whether the node runs in this process, so that queries are fast.
     pub answers_at_once: bool,
+    /// Whether the node gives every block to anybody, so that it must get no private content.
+    pub publishes_everything: bool,
 }
 
 /// When the node runs its garbage collection.
@@ -176,3 +178,6 @@ pub trait IpfsNode: Send + Sync + 'static {
         Err(NodeError::Refused(format!("{}: the {} node has no RPC API", call.command, self.name())))
     }
 }
+
+pub const KUBO_CANNOT_HIDE: &str = "this cluster has private content, and Kubo gives every block to anybody; set \
+    ipfs.backend to embedded on this peer, or make all content public";

@@ -12,6 +12,7 @@ use ipfs_unixfs::MAX_UPLOAD_ROOTS;
 use parking_lot::Mutex;
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_proto::connector::put_blocks::Ending;
 use pinfold_proto::connector::{PinnedCall, PutBlocks, UploadTerms};
@@ -22,6 +23,7 @@ use self::gathering::{Gathered, gather};
 use crate::error;
 use crate::holds::{Holds, Unpinned};
 use crate::kubo::directory;
+use crate::node::KUBO_CANNOT_HIDE;
 use crate::node::{Block, Blocks, NodeError, PutReport, Result};
 use crate::tracker::Tracker;
 
@@ -72,6 +74,9 @@ impl Uploads {
         let first = messages.next().await.transpose()?;
         let key = first.as_ref().map(|message| message.upload.clone()).unwrap_or_default();
         let terms = first.as_ref().and_then(|message| message.terms.clone()).unwrap_or_default();
+        if first.as_ref().is_some_and(PutBlocks::private) && self.tracker.node.capabilities().publishes_everything {
+            return Err(NodeError::Refused(KUBO_CANNOT_HIDE.to_owned()).into());
+        }
         let messages = stream::iter(first.map(Ok)).chain(messages);
         let received = Arc::new(Mutex::new(Received::default()));
 
@@ -114,7 +119,8 @@ impl Uploads {
         let blocks = match (gathered, root) {
             (Gathered::All(blocks), Some(root)) => {
                 self.holds.expect_new();
-                let (report, hold) = node.put_finished(blocks, &root).await?;
+                let privacy = received.lock().privacy();
+                let (report, hold) = node.put_finished(blocks, &root, privacy).await?;
                 let ending = received.lock().last_message.ending();
                 return self.check_waiting(node, &[root], ending, Stored { report, hold, ..Stored::default() }).await;
             }
@@ -135,7 +141,8 @@ impl Uploads {
 
         // What the upload has skipped must stay from the check on.
         let Some(unpinned) = unpinned else {
-            stored.hold = upload.finish(self.holds.waiting(&roots), &roots).await?;
+            let privacy = received.lock().privacy();
+            stored.hold = upload.finish(self.holds.waiting(&roots), &roots, privacy).await?;
             return self.check_waiting(node, &roots, ending, stored).await;
         };
         let mut dags = None;
@@ -278,7 +285,18 @@ impl Received {
     /// `None` if a pin follows.
     fn unpinned(&self, terms: UploadTerms, report: &PutReport) -> Option<Unpinned> {
         let PutBlocks { is_unpinned, kept_for, record, .. } = self.last_message.clone();
-        is_unpinned.then(|| Unpinned { terms, roots: self.roots(), bytes: report.bytes, record, kept_for })
+        is_unpinned.then(|| Unpinned {
+            terms,
+            roots: self.roots(),
+            bytes: report.bytes,
+            record,
+            kept_for,
+            privacy: self.privacy(),
+        })
+    }
+
+    fn privacy(&self) -> Privacy {
+        Privacy::of(self.last_message.private())
     }
 
     /// Returns the blocks of a message.
@@ -297,6 +315,7 @@ impl Received {
             self.repairable.extend(tracker.queue.wanted().take(&cid));
             blocks.push(Block { cid, data: block.data });
         }
+        message.private = message.private.or(self.last_message.private);
         self.last_message = message;
         Ok(blocks)
     }

@@ -113,7 +113,7 @@ impl IpfsNode for TestNode {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { dials_peers: false, answers_at_once: true }
+        Capabilities { dials_peers: false, answers_at_once: true, publishes_everything: false }
     }
 
     async fn id(&self) -> Result<NodeId> {

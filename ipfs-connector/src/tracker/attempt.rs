@@ -10,6 +10,9 @@ use pinfold_common::Cid;
 use pinfold_common::ids::{cid_from_bytes, optional_cid};
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::status::TrackerStatus;
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
+use pinfold_proto::consensus::GetCall;
+use pinfold_proto::consensus::pins_client::PinsClient;
 use pinfold_proto::types::{self, Reason};
 use prost::Message as _;
 use tokio::sync::oneshot;
@@ -17,11 +20,13 @@ use tokio::time::Instant;
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 
+use super::ASK_DEADLINE;
 use super::meter::{self, Meter};
 use super::running::StopReason;
 use super::scheduler::{EndedAttempt, Event, Start};
 use super::worker::Worker;
 use super::{LOOK_UP_DEADLINE, displacing, lost_disks};
+use crate::node::KUBO_CANNOT_HIDE;
 use crate::node::{NodeError, PinAdd, PinEvent, PinEvents, PinProgress, PinState};
 use crate::tracker::plan::item::{Fetched, Item, Operation, Ownership, PriorityClass};
 use crate::tracker::plan::operation::Outcome;
@@ -151,7 +156,8 @@ async fn wait_for_disk(worker: &Worker, item: &Item, cid: Cid) -> Option<Outcome
 async fn limit_to_charge(worker: &Worker, item: &Item, cid: Cid) {
     let Some(node) = worker.node.embedded().filter(|_| item.mode == PinMode::Recursive) else { return };
     let Some(charged) = meter::charged_bytes(worker.consensus.clone(), &cid).await else { return };
-    if let Err(error) = node.hold_unfinished(&cid, charged).await {
+    let Ok(exposure) = worker.store.current_exposure(item).await else { return };
+    if let Err(error) = node.hold_unfinished(&cid, charged, exposure).await {
         tracing::debug!(%error, "cannot limit what a stopped pin protects");
     }
 }
@@ -164,6 +170,7 @@ fn has_former_holders(item: &Item) -> bool {
 /// Starts to pin the CID. If the node has the pin already, but its copy is damaged or has never been hashed by this peer,
 /// starts a repair instead.
 async fn start_pin(worker: &Worker, item: &Item, cid: Cid) -> Result<PinEvents, NodeError> {
+    let request = request(worker, item, cid).await?;
     if item.ownership == Ownership::Inherited {
         return Ok(worker.repairs.start(cid, item.mode));
     }
@@ -175,14 +182,14 @@ async fn start_pin(worker: &Worker, item: &Item, cid: Cid) -> Result<PinEvents, 
             remove(worker, &cid, item.ownership).await?;
         } else if lost_disks::needs_refill(item) && state.is(item.mode) {
             let rate = Some(worker.repair_rate.clone());
-            return Ok(worker.node.pin_add(PinAdd { rate, is_refill: true, ..request(item, cid) }));
+            return Ok(worker.node.pin_add(PinAdd { rate, is_refill: true, ..request }));
         } else if is_narrowing || (item.is_damaged() && state.is(item.mode)) {
             return Ok(worker.repairs.start(cid, item.mode));
         }
     }
     let is_repair = has_former_holders(item) || PriorityClass::of(item) == PriorityClass::Repin;
     let rate = if is_repair { Some(worker.repair_rate.clone()) } else { None };
-    Ok(worker.node.pin_add(PinAdd { rate, ..request(item, cid) }))
+    Ok(worker.node.pin_add(PinAdd { rate, ..request }))
 }
 
 /// Waits for the end of a pin. Tells the scheduler when blocks stop arriving and when they arrive again, because stalled
@@ -249,19 +256,38 @@ fn given_up(fetched: Fetched, after: Duration) -> Outcome {
     Outcome::Failed { reason: Reason::Stalled, error }
 }
 
-fn request(item: &Item, cid: Cid) -> PinAdd {
+async fn request(worker: &Worker, item: &Item, cid: Cid) -> Result<PinAdd, NodeError> {
+    let exposure = worker.store.current_exposure(item).await.map_err(|error| NodeError::Other(error.to_string()))?;
+    let is_public = exposure.public_mode(item.mode) == Some(item.mode);
+    if !is_public && worker.node.capabilities().publishes_everything {
+        return Err(NodeError::Refused(KUBO_CANNOT_HIDE.to_owned()));
+    }
+    let stays_home = !is_public && !may_ask_network(worker, item).await;
     // These options are only hints, so values that cannot be decoded are ignored.
     let options = types::Pin::decode(item.pin.as_slice()).ok().and_then(|pin| pin.options).unwrap_or_default();
     // `pin_update` is used only in the first attempt, and not to restore a lost pin.
     let is_first = item.attempts == 0 && item.status != TrackerStatus::UnexpectedlyUnpinned;
     let pin_update = if is_first { optional_cid(&options.pin_update).ok().flatten() } else { None };
-    PinAdd {
+    Ok(PinAdd {
+        exposure,
+        stays_home,
         origins: options.origins.into_iter().filter_map(|bytes| Multiaddr::try_from(bytes).ok()).collect(),
         pin_update: pin_update.filter(|from| *from != cid),
         is_shared: item.ownership != Ownership::Claimed,
         earlier: PinProgress { blocks: item.fetched.blocks, bytes: item.fetched.bytes },
         ..PinAdd::new(cid, item.mode)
+    })
+}
+
+/// Whether a private pin has been made by its CID, and the cluster has never had its content. The row does not say that.
+async fn may_ask_network(worker: &Worker, item: &Item) -> bool {
+    if !types::Pin::decode(item.pin.as_slice()).is_ok_and(|pin| pin.asks_network) {
+        return false;
     }
+    let request = GetCall { cid: item.cid.to_vec(), ..GetCall::default() };
+    let mut pinset = PinsClient::new(worker.consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let reply = call("read the pin", ASK_DEADLINE, pinset.get(request)).await;
+    reply.is_ok_and(|reply| reply.pin.is_some_and(|pin| !pin.stored))
 }
 
 /// Unpins the CID, unless the node has been replaced since the last health probe. Pins on another node do not belong to

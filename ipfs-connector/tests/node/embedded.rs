@@ -20,6 +20,7 @@ use multihash::Multihash;
 use pinfold_base::worker::Change;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::pin::Privacy;
 use pinfold_test_support::wait::{eventually, progress};
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, mpsc};
@@ -157,7 +158,7 @@ async fn a_pin_beyond_the_storage_limit_fails() {
 async fn put_under_hold(node: &EmbeddedNode, blocks: &[Block]) -> u64 {
     let upload = node.upload(b"", 0, Holding::Dags).await.unwrap();
     upload.put(stream(blocks)).await.unwrap();
-    upload.finish(Hold::default(), &[blocks[0].cid]).await.unwrap()
+    upload.finish(Hold::default(), &[blocks[0].cid], Privacy::Public).await.unwrap()
 }
 
 #[tokio::test]

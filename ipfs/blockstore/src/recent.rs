@@ -16,12 +16,12 @@ const ENTRY_BYTES: u32 = 300;
 /// After this time, a block is read from disk and verified again, so that damage is noticed.
 const LIFETIME: Duration = Duration::from_secs(60);
 
-/// The content of small blocks.
-pub struct RecentBlocks(Cache<Cid, Verified>);
+/// The content of small public blocks, each with the [hidings](crate::store::Store::hidings) from before it was read.
+pub struct RecentBlocks(Cache<Cid, (Verified, u64)>);
 
 impl Default for RecentBlocks {
     fn default() -> RecentBlocks {
-        let size = |_: &Cid, block: &Verified| {
+        let size = |_: &Cid, (block, _): &(Verified, u64)| {
             u32::try_from(block.data().len()).unwrap_or(u32::MAX).saturating_add(ENTRY_BYTES)
         };
         RecentBlocks(
@@ -36,17 +36,18 @@ impl Default for RecentBlocks {
 
 impl RecentBlocks {
     /// Returns the cached blocks, up to the first CID that is not in the cache.
-    pub fn get_run(&self, cids: &[Cid]) -> Vec<Verified> {
-        cids.iter().map_while(|cid| self.0.get(cid)).collect()
+    pub fn get_run(&self, cids: &[Cid], hidings: u64) -> Vec<Verified> {
+        let valid = |cid: &Cid| self.0.get(cid).filter(|(_, read_at)| *read_at == hidings).map(|(block, _)| block);
+        cids.iter().map_while(valid).collect()
     }
 
     pub fn clear(&self) {
         self.0.invalidate_all();
     }
 
-    pub fn add(&self, blocks: &[Verified]) {
+    pub fn add(&self, blocks: &[Verified], hidings: u64) {
         for block in blocks.iter().filter(|block| block.data().len() as u64 <= MAX_SMALL_BYTES) {
-            self.0.insert(*block.cid(), block.clone());
+            self.0.insert(*block.cid(), (block.clone(), hidings));
         }
     }
 }

@@ -98,6 +98,13 @@ PRAGMA user_version = 4;
     };
 }
 
+/// The index of the nodes whose privacy must change. It is empty in a store of format 3.
+macro_rules! privacy_index {
+    () => {
+        "CREATE INDEX to_change_privacy ON nodes (id) WHERE needed AND refs > 0 AND private != (private_refs = refs)"
+    };
+}
+
 /// See [`crate::places`] and [`crate::disks::Saved`].
 macro_rules! packs_tables {
     () => {
@@ -127,13 +134,26 @@ CREATE TABLE doomed (place INTEGER PRIMARY KEY, length INTEGER NOT NULL);
 /// Makes holds of the kept uploads and the unfinished uploads of format 3. They keep their IDs, and so their links. A
 /// kept upload counts as begun when its tops were last hashed, which is not before it has. An
 /// unfinished upload without a reservation belongs to nobody, and ends. The mark tells the connector that no hold is
-/// missing, which is not so during a rebuild.
+/// missing, which is not so during a rebuild. The new index is made for an empty table, so that no node is read.
 const FROM_3: &str = concat!(
     "DROP TRIGGER IF EXISTS key_added; DROP TRIGGER IF EXISTS key_deleted; DROP TRIGGER IF EXISTS block_changed;
     DROP TRIGGER IF EXISTS block_counted; DROP TRIGGER IF EXISTS block_unused; DROP TRIGGER IF EXISTS block_deleted;
     DROP TRIGGER IF EXISTS link_added; DROP TRIGGER IF EXISTS link_deleted; DROP TRIGGER IF EXISTS node_acquired;
     DROP TRIGGER IF EXISTS node_released; DROP TRIGGER IF EXISTS children_counted; DROP TRIGGER IF EXISTS node_judged;
-    ALTER TABLE blocks ADD COLUMN place INTEGER;",
+    ALTER TABLE blocks ADD COLUMN place INTEGER;
+    ALTER TABLE blocks ADD COLUMN private INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE nodes ADD COLUMN private_refs INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE nodes ADD COLUMN private INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE links ADD COLUMN private INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE pins ADD COLUMN exposure INTEGER NOT NULL DEFAULT 0;
+    CREATE TABLE no_nodes (id INTEGER PRIMARY KEY);
+    CREATE INDEX to_change_privacy ON no_nodes (id);
+    PRAGMA writable_schema = ON;
+    UPDATE sqlite_schema SET tbl_name = 'nodes', sql = '",
+    privacy_index!(),
+    "' WHERE name = 'to_change_privacy';
+    PRAGMA writable_schema = RESET;
+    DROP TABLE no_nodes;",
     packs_tables!(),
     holds_table!(),
     "CREATE TABLE IF NOT EXISTS unpinned (id, user, is_charged, bytes);
@@ -166,7 +186,7 @@ const FROM_2: &str = concat!(
 
 /// In these tables, "lease" means a hold. `released_at` and `touched_at` are times of the running clock.
 const TABLES: &str = concat!(
-    blocks_table!(", place INTEGER"),
+    blocks_table!(", place INTEGER, private INTEGER NOT NULL DEFAULT 0"),
     ";",
     old_hashes_index!(),
     ";",
@@ -196,14 +216,16 @@ CREATE TABLE nodes (
   needed INTEGER NOT NULL DEFAULT 0,         -- follows refs > 0
   lacks INTEGER NOT NULL DEFAULT 0,          -- children that are not whole
   whole INTEGER NOT NULL DEFAULT 0,          -- follows state = 2 AND lacks = 0
-  lease INTEGER);                            -- the last lease under which it arrived
+  lease INTEGER,                             -- the last lease under which it arrived
+  private_refs INTEGER NOT NULL DEFAULT 0,   -- those of the refs that are private, or come from private nodes
+  private INTEGER NOT NULL DEFAULT 0);       -- while it is needed: follows private_refs = refs
 CREATE INDEX to_acquire ON nodes (id) WHERE refs > 0 AND NOT needed;
 CREATE INDEX to_release ON nodes (id) WHERE refs = 0 AND needed;
 CREATE INDEX to_judge ON nodes (id) WHERE whole != (state = 2 AND lacks = 0);
 CREATE INDEX to_read ON nodes (parsed) WHERE state = 1 AND needed;
 
--- parent: a node, or the negated ID of a pin or a lease
-CREATE TABLE links (parent INTEGER, child INTEGER, PRIMARY KEY (parent, child)) WITHOUT ROWID;
+-- parent: a node, or the negated ID of a pin or a lease. Only the links of these can be private.
+CREATE TABLE links (parent INTEGER, child INTEGER, private INTEGER NOT NULL DEFAULT 0, PRIMARY KEY (parent, child)) WITHOUT ROWID;
 CREATE INDEX parents ON links (child);
 
 CREATE TABLE pins (
@@ -213,10 +235,12 @@ CREATE TABLE pins (
   pinning INTEGER NOT NULL,                  -- of the unfinished pin
   touched_at INTEGER NOT NULL,
   verified_at INTEGER NOT NULL DEFAULT 0,    -- when all of its blocks were last hashed together
-  legacy INTEGER NOT NULL DEFAULT 0);        -- a pin of format 1. 2: without links, 1: not yet seen to be whole
+  legacy INTEGER NOT NULL DEFAULT 0,         -- a pin of format 1. 2: without links, 1: not yet seen to be whole
+  exposure INTEGER NOT NULL DEFAULT 0);      -- its public blocks; 0: all, 1: the root, 2: none
 CREATE INDEX unfinished ON pins (touched_at) WHERE mode = 0;
 CREATE INDEX legacy ON pins (legacy) WHERE legacy > 0;
-"
+",
+    privacy_index!()
 );
 
 #[cfg(test)]
@@ -225,10 +249,18 @@ mod tests {
     use crate::graph::Writing;
     use crate::key::Key;
 
+    const WITHOUT_PRIVACY: &str = "; DROP INDEX to_change_privacy; ALTER TABLE nodes DROP COLUMN private_refs;
+        ALTER TABLE nodes DROP COLUMN private; ALTER TABLE links DROP COLUMN private; ALTER TABLE pins DROP COLUMN exposure;";
+
+    /// Also removes the comments, over which SQLite stumbles when it drops a column.
+    fn without_privacy(tables: &str) -> String {
+        tables.lines().map(|line| line.split("-- ").next().unwrap()).collect::<Vec<_>>().join("\n") + WITHOUT_PRIVACY
+    }
+
     #[tokio::test]
     async fn format_2_keeps_its_rows_and_its_index() {
         let new_parts = concat!(
-            blocks_table!(", place INTEGER"),
+            blocks_table!(", place INTEGER, private INTEGER NOT NULL DEFAULT 0"),
             ";",
             old_hashes_index!(),
             ";",
@@ -243,7 +275,8 @@ mod tests {
             INSERT INTO blocks (id, hash) VALUES (7, x'01'), (8, x'02');
             PRAGMA user_version = 2;";
         let pool = sqlx::sqlite::SqlitePoolOptions::new().max_connections(1).connect("sqlite::memory:").await.unwrap();
-        sqlx::raw_sql(sqlx::AssertSqlSafe(TABLES.replace(new_parts, old_parts))).execute(&pool).await.unwrap();
+        let format_2 = without_privacy(&TABLES.replace(new_parts, old_parts));
+        sqlx::raw_sql(sqlx::AssertSqlSafe(format_2)).execute(&pool).await.unwrap();
         let mut connection = Writing::new(pool.begin().await.unwrap());
 
         SCHEMA.prepare(&mut connection).await.unwrap();
@@ -274,8 +307,9 @@ mod tests {
             INSERT INTO meta VALUES ('upload_pin 0a', 51), ('upload_used 0a', 77), ('upload_reservation 0a', -2),
               ('upload_pin 0b', 52), ('upload_used 0b', 78);";
         let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
-        let tables = TABLES.replace(", place INTEGER)", ")").replace(packs_tables!(), "");
-        let format_3 = tables.replace(holds_table!(), old_parts) + rows;
+        let tables =
+            TABLES.replace(", place INTEGER, private INTEGER NOT NULL DEFAULT 0)", ")").replace(packs_tables!(), "");
+        let format_3 = without_privacy(&tables.replace(holds_table!(), old_parts)) + rows;
         sqlx::raw_sql(sqlx::AssertSqlSafe(format_3)).execute(&mut connection).await.unwrap();
 
         SCHEMA.prepare(&mut connection).await.unwrap();

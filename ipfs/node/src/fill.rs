@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Inner;
 use crate::dag::is_new;
+use crate::sources::Sources;
 use crate::{NodeError, PinEvent, PinProgress, Result};
 
 /// Number of batches that run at the same time, so that one begins while another one ends.
@@ -39,9 +40,16 @@ struct Group {
 
 type Groups<'a> = BoxStream<'a, Result<Group>>;
 
+/// Where the blocks of one pin come from.
+#[derive(Clone, Copy)]
+pub struct Fetcher<'a> {
+    pub inner: &'a Inner,
+    pub sources: &'a Sources,
+    pub root: Cid,
+}
+
 pub struct Fill<'a> {
-    inner: &'a Inner,
-    root: Cid,
+    fetcher: Fetcher<'a>,
     mode: PinMode,
     seen: KeySet,
     pending: CidStack,
@@ -56,19 +64,18 @@ pub struct Fill<'a> {
 impl<'a> Fill<'a> {
     /// `earlier` is what earlier attempts have stored.
     pub fn new(
-        inner: &'a Inner,
-        root: Cid,
+        fetcher: Fetcher<'a>,
         mode: PinMode,
         earlier: Option<PinProgress>,
         rate: Option<ByteRate>,
         report: &'a (dyn Fn(PinEvent) + Sync),
     ) -> Fill<'a> {
-        let scratch = inner.store.scratch();
+        let scratch = fetcher.inner.store.scratch();
         let seen = KeySet::new(scratch);
         let pending = CidStack::new(scratch);
         let progress = earlier.unwrap_or_default();
         let is_resumed = earlier.is_some();
-        Fill { inner, root, mode, seen, pending, progress, is_resumed, rate, report, next_report: Instant::now() }
+        Fill { fetcher, mode, seen, pending, progress, is_resumed, rate, report, next_report: Instant::now() }
     }
 
     pub async fn run(mut self, roots: Vec<Cid>) -> Result<PinProgress> {
@@ -83,8 +90,8 @@ impl<'a> Fill<'a> {
 
     async fn fill(&mut self, roots: Vec<Cid>) -> Result<()> {
         self.push(roots).await?;
-        let inner = self.inner;
-        let mut timeout = self.inner.config.pin_timeout;
+        let inner = self.fetcher.inner;
+        let mut timeout = self.fetcher.inner.config.pin_timeout;
         let mut batches: SelectAll<Groups<'a>> = SelectAll::new();
         // Links are followed only when their block is on disk. From then on, the store keeps what they lead to.
         let mut storing: FuturesOrdered<BoxFuture<'a, Result<Vec<Verified>>>> = FuturesOrdered::new();
@@ -99,7 +106,7 @@ impl<'a> Fill<'a> {
                 if cids.is_empty() {
                     break;
                 }
-                batches.push(stream::once(find(inner, self.root, self.mode, cids)).flatten().boxed());
+                batches.push(stream::once(find(self.fetcher, self.mode, cids)).flatten().boxed());
             }
             if batches.is_empty() && storing.is_empty() {
                 return first_miss.map_or(Ok(()), Err);
@@ -155,7 +162,7 @@ impl<'a> Fill<'a> {
             }
         }
 
-        self.inner.set_busy();
+        self.fetcher.inner.set_busy();
         if before != Presence::Intact || !self.is_resumed {
             for block in &blocks {
                 self.progress.add_block(block.data().len() as u64);
@@ -175,8 +182,8 @@ impl<'a> Fill<'a> {
         let blocks =
             blocks.into_iter().map(|block| Verified::unchanged(as_pinned(block.cid(), self.mode), block.into_data()));
         let enqueued = match before {
-            Presence::Absent => self.inner.store.enqueue_for(blocks.collect(), &self.root).await?,
-            Presence::Unchecked | Presence::Damaged => self.inner.store.confirm(blocks.collect()).await?,
+            Presence::Absent => self.fetcher.inner.store.enqueue_for(blocks.collect(), &self.fetcher.root).await?,
+            Presence::Unchecked | Presence::Damaged => self.fetcher.inner.store.confirm(blocks.collect()).await?,
             Presence::Intact | Presence::Whole => return Ok((std::future::ready(Ok(())).boxed(), parents)),
         };
         Ok((async move { Ok(enqueued.on_disk().await?) }.boxed(), parents))
@@ -197,7 +204,7 @@ impl<'a> Fill<'a> {
 
     async fn pop(&mut self) -> Result<Vec<Cid>> {
         let mut cids = Vec::new();
-        while cids.len() < self.inner.config.batch_blocks
+        while cids.len() < self.fetcher.inner.config.batch_blocks
             && let Some(cid) = self.pending.pop().await?
         {
             cids.push(cid);
@@ -229,9 +236,9 @@ fn as_pinned(cid: &Cid, mode: PinMode) -> Cid {
 }
 
 /// Returns all blocks of a batch, except those that are whole.
-async fn find(inner: &Inner, root: Cid, mode: PinMode, cids: Vec<Cid>) -> Groups<'_> {
+async fn find(fetcher: Fetcher<'_>, mode: PinMode, cids: Vec<Cid>) -> Groups<'_> {
     let nodes: Vec<Cid> = cids.iter().map(|cid| as_pinned(cid, mode)).collect();
-    let store = inner.store.clone();
+    let store = fetcher.inner.store.clone();
     let presence = match spawn_query(async move { store.presence(&nodes).await }).await {
         Ok(presence) => presence,
         Err(error) => return stream::iter([Err(error)]).boxed(),
@@ -240,21 +247,21 @@ async fn find(inner: &Inner, root: Cid, mode: PinMode, cids: Vec<Cid>) -> Groups
     let with = |wanted| {
         cids.iter().zip(&presence).filter(|(_, found)| **found == wanted).map(|(cid, _)| *cid).collect::<Vec<_>>()
     };
-    let intact = read(inner, root, with(Presence::Intact), Presence::Intact);
-    let unchecked = read(inner, root, with(Presence::Unchecked), Presence::Unchecked);
+    let intact = read(fetcher, with(Presence::Intact), Presence::Intact);
+    let unchecked = read(fetcher, with(Presence::Unchecked), Presence::Unchecked);
     // The disk may be able to read a damaged block again, and nobody else may have it.
-    let damaged = read(inner, root, with(Presence::Damaged), Presence::Unchecked);
-    intact.chain(unchecked).chain(damaged).chain(fetch(inner, root, with(Presence::Absent))).boxed()
+    let damaged = read(fetcher, with(Presence::Damaged), Presence::Unchecked);
+    intact.chain(unchecked).chain(damaged).chain(fetch(fetcher, with(Presence::Absent))).boxed()
 }
 
 /// Reads blocks, and then fetches those that could not be read.
-fn read(inner: &Inner, root: Cid, cids: Vec<Cid>, before: Presence) -> Groups<'_> {
+fn read(fetcher: Fetcher<'_>, cids: Vec<Cid>, before: Presence) -> Groups<'_> {
     let runs = stream::unfold(Some((cids, Vec::new())), move |state| async move {
         let (mut cids, mut missing) = state?;
         if cids.is_empty() {
-            return Some((fetch(inner, root, missing), None));
+            return Some((fetch(fetcher, missing), None));
         }
-        let store = inner.store.clone();
+        let store = fetcher.inner.store.clone();
         let wanted = cids.clone();
         let run = match spawn_query(async move { store.hash_run(&wanted).await }).await {
             Ok(run) => run,
@@ -269,8 +276,8 @@ fn read(inner: &Inner, root: Cid, cids: Vec<Cid>, before: Presence) -> Groups<'_
 }
 
 /// Streams the blocks. What no source can stream is asked for one by one.
-fn fetch(inner: &Inner, root: Cid, cids: Vec<Cid>) -> Groups<'_> {
-    let parts = stream::unfold(Some(Fetching::open(inner, root, cids)), move |state| async move {
+fn fetch(fetcher: Fetcher<'_>, cids: Vec<Cid>) -> Groups<'_> {
+    let parts = stream::unfold(Some(Fetching::open(fetcher, cids)), move |state| async move {
         let mut fetching = state?;
         if let Some(blocks) = fetching.next().await {
             return Some((stream::iter([Ok(Group { blocks, before: Presence::Absent })]).boxed(), Some(fetching)));
@@ -278,17 +285,18 @@ fn fetch(inner: &Inner, root: Cid, cids: Vec<Cid>) -> Groups<'_> {
         let Fetching { mut cids, received, is_interrupted, .. } = fetching;
         cids.retain(|cid| !received.contains(cid));
         if !is_interrupted || cids.is_empty() {
-            return Some((fetch_singly(inner, root, cids), None));
+            return Some((fetch_singly(fetcher, cids), None));
         }
         // One block waits until the source is back, and then the stream is opened again.
         let rest = cids.split_off(1);
-        Some((fetch_singly(inner, root, cids), Some(Fetching::open(inner, root, rest))))
+        Some((fetch_singly(fetcher, cids), Some(Fetching::open(fetcher, rest))))
     });
     parts.flatten().boxed()
 }
 
-fn fetch_singly(inner: &Inner, root: Cid, cids: Vec<Cid>) -> Groups<'_> {
-    let request = move |cid| inner.sources.fetch_patiently(Want { cid, root }, inner.config.pin_timeout).boxed();
+fn fetch_singly(fetcher: Fetcher<'_>, cids: Vec<Cid>) -> Groups<'_> {
+    let Fetcher { inner, sources, root } = fetcher;
+    let request = move |cid| sources.fetch_patiently(Want { cid, root }, inner.config.pin_timeout).boxed();
     let blocks = stream::iter(cids).map(request).buffer_unordered(inner.config.fetch_parallel.max(1));
     blocks.map(|block| Ok(Group { blocks: vec![block?], before: Presence::Absent })).boxed()
 }
@@ -302,9 +310,12 @@ struct Fetching {
 }
 
 impl Fetching {
-    fn open(inner: &Inner, root: Cid, cids: Vec<Cid>) -> Fetching {
-        let stream =
-            if cids.len() > 1 { inner.sources.fetch_many(root, cids.clone()) } else { stream::empty().boxed() };
+    fn open(fetcher: Fetcher<'_>, cids: Vec<Cid>) -> Fetching {
+        let stream = if cids.len() > 1 {
+            fetcher.sources.fetch_many(fetcher.root, cids.clone())
+        } else {
+            stream::empty().boxed()
+        };
         Fetching { stream: stream.ready_chunks(GROUP_BLOCKS), cids, received: HashSet::new(), is_interrupted: false }
     }
 

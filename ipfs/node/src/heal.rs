@@ -193,7 +193,7 @@ async fn refill(inner: &Inner, root: Cid, run: &mut Run) -> Result<()> {
         }
         let count = cids.len() as u64;
         let replace = |cid| async move {
-            let block = inner.sources.fetch(Want { cid, root }, BLOCK_DEADLINE).await?;
+            let block = inner.refetch(Want { cid, root }, BLOCK_DEADLINE).await?;
             Ok(inner.store.enqueue_for(vec![block], &root).await?.on_disk().await?)
         };
         let replacing = stream::iter(cids).map(replace).buffer_unordered(inner.config.fetch_parallel.max(1));
@@ -212,7 +212,7 @@ async fn replace(inner: &Inner, cid: Cid) -> Result<()> {
             if inner.store.has_much_damage() {
                 sleep(FETCH_PAUSE).await;
             }
-            let block = inner.sources.fetch(Want { cid, root: cid }, BLOCK_DEADLINE).await?;
+            let block = inner.refetch(Want { cid, root: cid }, BLOCK_DEADLINE).await?;
             inner.store.enqueue(vec![block], None).await?
         }
     };

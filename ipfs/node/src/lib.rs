@@ -16,6 +16,7 @@ mod heal;
 mod identity;
 mod local;
 mod pin;
+mod privacy;
 mod race;
 mod reader;
 mod scrub;
@@ -29,6 +30,7 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
@@ -37,6 +39,8 @@ use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use ipfs_network::swarm::identify::AGENT;
 use ipfs_network::{Mode, Network};
+use pinfold_base::Exposure;
+use tokio::sync::watch;
 
 use ipfs_blockstore::now;
 use ipfs_blockstore::recent::RecentBlocks;
@@ -68,6 +72,7 @@ pub use ipfs_blockstore::store::{
     Awaited, DiskReport, Hold, Holding, Neighbours, Reader, Remainder, Removal, Rescued, Stage,
 };
 pub use ipfs_blockstore::{PinState, Release, commits, disk_errors};
+pub use privacy::Seal;
 pub use reader::{Caching, NodeBlocks, Reach};
 pub use sources::Sources;
 pub use task_stream::task_stream;
@@ -106,6 +111,11 @@ struct Inner {
     outside: Sources,
     /// All sources of pins: the cache, the other peers, and then those in `outside`.
     sources: Sources,
+    /// The same without those in `outside`, for private content.
+    home: Sources,
+    seal: watch::Sender<Seal>,
+    /// Whether other peers may have private content.
+    cluster_has_private: AtomicBool,
     /// What must not come from `outside`, or from the cache.
     denied: denied::Denied,
     /// Held while a collection runs that somebody has asked for.
@@ -176,7 +186,8 @@ impl EmbeddedNode {
         outside = outside.into_iter().map(|source| denied.screen(source)).collect();
         let cache = cached::Cached { store: store.clone(), denied: denied.clone() };
         let cache = (config.cache_bytes > 0).then(|| Arc::new(cache) as Arc<dyn BlockExchange>);
-        let all = cache.iter().chain(&exchanges).chain(&outside).cloned().collect();
+        let home: Vec<_> = cache.iter().chain(&exchanges).cloned().collect();
+        let all = home.iter().chain(&outside).cloned().collect();
 
         let inner = Arc::new(Inner {
             config,
@@ -189,6 +200,9 @@ impl EmbeddedNode {
             peers: Sources::new(exchanges),
             outside: Sources::new(outside),
             sources: Sources::new(all),
+            home: Sources::new(home),
+            seal: watch::Sender::new(Seal::Open),
+            cluster_has_private: AtomicBool::new(false),
             denied,
             collecting: tokio::sync::Mutex::new(()),
             lasting_damage: Notify::new(),
@@ -290,15 +304,8 @@ impl Inner {
             self.set_busy();
         }
         // Without automatic collection, removed content is served until somebody collects it.
-        let of_removed = if self.config.retention.is_some() { reader } else { Reader::Member };
-        let run = self.store.get_run(&cids[..stored], of_removed).await?;
-        if reader == Reader::Member { Ok(run) } else { self.without_unfinished(cids, run).await }
-    }
-
-    /// Leaves out the blocks that only unfinished uploads hold. `run` has the results for the first of these CIDs.
-    async fn without_unfinished(&self, cids: &[Cid], run: Vec<Option<Verified>>) -> Result<Vec<Option<Verified>>> {
-        let unfinished = self.store.unfinished(&cids[..run.len()]).await?;
-        Ok(run.into_iter().zip(unfinished).map(|(block, is_unfinished)| block.filter(|_| !is_unfinished)).collect())
+        let is_late = reader == Reader::Stranger && self.config.retention.is_none();
+        self.read_stored(&cids[..stored], if is_late { Reader::LateStranger } else { reader }).await
     }
 
     /// Makes strangers on the IPFS network yield to the work of the cluster.
@@ -403,7 +410,7 @@ impl EmbeddedNode {
         self.0.config.own_gateway.clone()
     }
 
-    /// Stores blocks that nothing holds, so that they are garbage from the start.
+    /// Stores public blocks that nothing holds, so that they are garbage from the start.
     pub async fn put_blocks(&self, blocks: Blocks) -> Result<PutReport> {
         self.put_garbage(blocks, Release::Expired).await
     }
@@ -412,6 +419,9 @@ impl EmbeddedNode {
     pub async fn put_garbage(&self, blocks: Blocks, why: Release) -> Result<PutReport> {
         let hold = self.0.store.open_hold();
         let report = self.put_under(&hold, blocks).await?;
+        if why == Release::Expired {
+            self.0.store.publish(&hold).await?;
+        }
         self.0.store.end_holds(&[hold.id()], why).await?;
         Ok(report)
     }
@@ -464,20 +474,23 @@ impl EmbeddedNode {
     }
 
     /// See [`Store::needed`].
-    pub async fn needed(&self, cids: &[Cid]) -> Result<Vec<(bool, Option<u64>)>> {
-        Ok(self.0.store.needed(cids).await?)
+    pub async fn needed(&self, cids: &[Cid], reader: Reader) -> Result<Vec<(bool, Option<u64>)>> {
+        if reader != Reader::Member && self.0.is_sealed().await {
+            return Ok(vec![(false, None); cids.len()]);
+        }
+        Ok(self.0.store.needed(cids, reader).await?)
     }
 
-    /// Reads the first blocks of a list for the IPFS network, which never gets those of removed pins.
+    /// Reads the first blocks of a list for the IPFS network, which never gets private ones or those of removed pins.
     pub async fn read_public(&self, cids: &[Cid]) -> Result<Vec<Option<Verified>>> {
         match cids.first().and_then(Verified::inline) {
             Some(block) => Ok(vec![Some(block)]),
-            None => self.0.without_unfinished(cids, self.0.store.get_run(cids, Reader::Stranger).await?).await,
+            None => self.0.read_stored(cids, Reader::Stranger).await,
         }
     }
 
     pub fn pin_add(&self, request: PinAdd) -> PinEvents {
-        if let Some(network) = self.network() {
+        if let Some(network) = self.network().filter(|_| !request.stays_home) {
             network.set_origins(&request.cid, &request.origins);
         }
         let inner = self.0.clone();
@@ -575,20 +588,21 @@ impl EmbeddedNode {
 
     /// Lets an unfinished pin keep the stored blocks of its DAG if they have at most `max_bytes`, and otherwise only its
     /// root. The other blocks then become garbage, like those of a removed pin.
-    pub async fn hold_unfinished(&self, cid: &Cid, max_bytes: u64) -> Result<()> {
+    pub async fn hold_unfinished(&self, cid: &Cid, max_bytes: u64, exposure: Exposure) -> Result<()> {
         let store = &self.0.store;
         let row = store.pin(cid).await?;
+        let exposure = row.map_or(exposure, |row| row.exposure);
         if row.is_some_and(|row| row.pinned == Some(PinMode::Recursive)) {
             return Ok(());
         }
         if store.contents_below(cid, u64::MAX).await?.is_some_and(|found| found.stored_bytes <= max_bytes) {
-            return Ok(store.pin_started(cid, PinMode::Recursive).await?);
+            return Ok(store.pin_started(cid, PinMode::Recursive, exposure).await?);
         }
         if row.is_none_or(|row| row.pinned.is_none() && row.pinning == Some(PinMode::Recursive)) {
-            store.pin_started(cid, PinMode::Recursive).await?;
+            store.pin_started(cid, PinMode::Recursive, exposure).await?;
             self.pin_rm(cid).await?;
         }
-        Ok(store.pin_started(cid, PinMode::Direct).await?)
+        Ok(store.pin_started(cid, PinMode::Direct, exposure).await?)
     }
 
     /// See [`Store::sharing_garbage`].
@@ -692,6 +706,10 @@ impl EmbeddedNode {
     }
 
     pub async fn resolve(&self, path: &str) -> Result<Cid> {
-        reader::resolve_path(&self.0, path).await
+        self.resolve_within(path, Reach::UNLIMITED).await
+    }
+
+    pub async fn resolve_within(&self, path: &str, reach: Reach) -> Result<Cid> {
+        reader::resolve_path(&self.0, path, reach).await
     }
 }

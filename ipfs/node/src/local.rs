@@ -65,7 +65,7 @@ impl LocalBlocks for DiskBlocks<'_> {
     async fn fetch(&self, want: Want) -> Result<Bytes> {
         let permit = self.fetches.acquire().await;
         let root = want.root;
-        let block = self.inner.sources.fetch(want, BLOCK_DEADLINE).await?;
+        let block = self.inner.refetch(want, BLOCK_DEADLINE).await?;
         let data = block.data().clone();
         let enqueued = self.inner.store.enqueue_for(vec![block], &root).await?;
         drop(permit);

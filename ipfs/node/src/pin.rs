@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::Inner;
-use super::fill::Fill;
+use super::fill::{Fetcher, Fill};
 use super::local::DiskBlocks;
 use crate::dag::{Purpose, Walk};
 use crate::{Findings, NodeError, PinAdd, PinEvent, PinProgress, PinState, Result};
@@ -32,7 +32,7 @@ pub async fn add(inner: &Inner, request: PinAdd, events: mpsc::Sender<Result<Pin
 }
 
 async fn pin(inner: &Inner, request: PinAdd, report: &(dyn Fn(PinEvent) + Sync)) -> Result<PinProgress> {
-    let PinAdd { cid, mode, rate, earlier, is_refill, .. } = request;
+    let PinAdd { cid, mode, rate, earlier, is_refill, exposure, stays_home, .. } = request;
     let store = &inner.store;
     wait_for_moved_blocks(inner).await?;
     let row = store.pin(&cid).await?;
@@ -43,14 +43,14 @@ async fn pin(inner: &Inner, request: PinAdd, report: &(dyn Fn(PinEvent) + Sync))
 
     let roots = roots(&cid, mode)?;
     if roots.is_empty() {
-        store.pinned(&cid, mode).await?;
+        store.pinned(&cid, mode, exposure).await?;
         return Ok(PinProgress::default());
     }
 
     let _running = inner.running(cid);
     if row.is_some() {
-        store.pin_started(&cid, mode).await?;
-    } else if store.try_pin(&cid, mode).await? {
+        store.pin_started(&cid, mode, exposure).await?;
+    } else if store.try_pin(&cid, mode, exposure).await? {
         return Ok(PinProgress::default());
     }
     store.mark_below(&roots).await?;
@@ -68,7 +68,8 @@ async fn pin(inner: &Inner, request: PinAdd, report: &(dyn Fn(PinEvent) + Sync))
         } else {
             None
         };
-        let progress = Fill::new(inner, cid, mode, earlier, rate, report).run(roots).await?;
+        let sources = if stays_home { &inner.home } else { &inner.sources };
+        let progress = Fill::new(Fetcher { inner, sources, root: cid }, mode, earlier, rate, report).run(roots).await?;
         // Damage is reported only for finished pins, and may have been found after the block had arrived.
         if store.has_damage() && !store.is_whole(&cid).await? {
             return Err(NodeError::Other("a block was damaged on disk while the others were fetched".to_owned()));

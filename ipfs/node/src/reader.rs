@@ -35,6 +35,10 @@ pub enum Reach {
     Everywhere { max_outside_bytes: u64 },
 }
 
+impl Reach {
+    pub const UNLIMITED: Reach = Reach::Everywhere { max_outside_bytes: u64::MAX };
+}
+
 /// What a reader does with the cache of blocks from outside of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caching {
@@ -72,7 +76,7 @@ impl NodeBlocks {
         NodeBlocks { caching, ..self }
     }
 
-    /// Also reads the blocks of removed pins and unfinished uploads.
+    /// Also reads private blocks, and those of removed pins.
     pub fn for_member(self) -> NodeBlocks {
         NodeBlocks { reader: Reader::Member, ..self }
     }
@@ -116,6 +120,11 @@ impl NodeBlocks {
             return from_peers;
         };
 
+        // A stranger must get the same answer as for content that does not exist.
+        let is_uncertain = of_peers.is_node_trouble() && self.inner.cluster_has_private.load(Ordering::Relaxed);
+        if self.reader == Reader::Member && (is_uncertain || self.inner.store.has_private(&[cid, self.root]).await?) {
+            return from_peers;
+        }
         if self.outside_bytes.load(Ordering::Relaxed) >= max_outside_bytes {
             let message = format!(
                 "this content exceeds the limit of {} for data from outside the cluster",
@@ -159,7 +168,9 @@ impl NodeBlocks {
 
 impl BlockSource for NodeBlocks {
     async fn blocks(&self, mut cids: Vec<Cid>) -> pinfold_base::Result<Vec<Verified>> {
-        let recent = self.inner.recent.get_run(&cids);
+        let hidings = self.inner.store.hidings();
+        let may_use_memory = self.reader == Reader::Member || !self.inner.is_sealed().await;
+        let recent = if may_use_memory { self.inner.recent.get_run(&cids, hidings) } else { Vec::new() };
         if !recent.is_empty() {
             return Ok(recent.into_iter().map(|block| self.hold(block)).collect());
         }
@@ -179,7 +190,7 @@ impl BlockSource for NodeBlocks {
         let found: Vec<Verified> = run.into_iter().map_while(|block| block).collect();
         if !found.is_empty() {
             if self.reader == Reader::Stranger {
-                self.inner.recent.add(&found);
+                self.inner.recent.add(&found, hidings);
             }
             return Ok(found.into_iter().map(|block| self.hold(block)).collect());
         }
@@ -196,7 +207,7 @@ impl BlockSource for NodeBlocks {
 }
 
 /// Resolves a path such as `/ipfs/<cid>/a/b` to a CID.
-pub async fn resolve_path(inner: &Arc<Inner>, path: &str) -> Result<Cid> {
+pub async fn resolve_path(inner: &Arc<Inner>, path: &str, reach: Reach) -> Result<Cid> {
     let shown = shorten(path);
     let rest = match path.strip_prefix('/') {
         None => path,
@@ -214,7 +225,6 @@ pub async fn resolve_path(inner: &Arc<Inner>, path: &str) -> Result<Cid> {
     let root = parse_cid(root).map_err(|error| NodeError::Refused(format!("resolve {shown}: {error}")))?;
     let segments: Vec<String> = segments.map(str::to_owned).collect();
 
-    let reach = Reach::Everywhere { max_outside_bytes: u64::MAX };
     let blocks = NodeBlocks::new(inner.clone(), root, reach, Reader::Member, ReaderMemory::default())
         .with_caching(Caching::Read);
     let resolved = match resolve(&blocks, root, &segments).await {

@@ -120,7 +120,7 @@ impl Sources {
             let fetching = match self.reader {
                 None => exchange.fetch(want),
                 Some(Reader::Member) => exchange.fetch_for_member(want),
-                Some(Reader::Stranger) => exchange.fetch_for_stranger(want),
+                Some(Reader::Stranger | Reader::LateStranger) => exchange.fetch_for_stranger(want),
             };
             match fetching.await {
                 Ok(Some(block)) => return Answer::Found(block),

@@ -3,6 +3,7 @@
 use futures::stream::BoxStream;
 use ipfs_blockstore::store::Rescued;
 use multiaddr::Multiaddr;
+use pinfold_base::Exposure;
 use pinfold_base::byte_rate::ByteRate;
 use pinfold_base::disk::Disk;
 use pinfold_base::{Cid, PeerId, PinMode};
@@ -86,6 +87,10 @@ pub struct PinAdd {
     pub earlier: PinProgress,
     /// Whether the embedded node has this pin, and knows which of its blocks it lacks. It then does not read the others.
     pub is_refill: bool,
+    /// Applies only if the embedded node does not have the pin yet. Kubo has no private pins.
+    pub exposure: Exposure,
+    /// Whether the embedded node asks only the other peers for the blocks.
+    pub stays_home: bool,
 }
 
 /// Maximum number of origins that a node connects to for one pin.
@@ -103,6 +108,8 @@ impl PinAdd {
             rate: None,
             earlier: PinProgress::default(),
             is_refill: false,
+            exposure: Exposure::All,
+            stays_home: false,
         }
     }
 }

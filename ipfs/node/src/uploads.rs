@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ipfs_blockstore::store::{Hold, Holders, Holding, OpenHold, Presence, QUICK_LINKS};
 use ipfs_unixfs::{Verified, codec, inline_data, stored_links};
 use pinfold_base::Cid;
+use pinfold_base::Privacy;
 
 use super::EmbeddedNode;
 use crate::{Block, Blocks, PutReport, Result};
@@ -49,9 +50,9 @@ impl EmbeddedNode {
     }
 
     /// Stores a small upload that has arrived whole, and returns the ID of a hold that waits for the pin of its root.
-    pub async fn put_finished(&self, blocks: Vec<Block>, root: &Cid) -> Result<(PutReport, u64)> {
+    pub async fn put_finished(&self, blocks: Vec<Block>, root: &Cid, privacy: Privacy) -> Result<(PutReport, u64)> {
         let (report, blocks) = self.0.check(blocks.into_iter().map(Ok).collect()).await?;
-        Ok((report, self.0.store.put_finished(blocks, root).await?))
+        Ok((report, self.0.store.put_finished(blocks, root, privacy).await?))
     }
 
     pub async fn end_upload(&self, key: &[u8]) -> Result<()> {
@@ -99,9 +100,9 @@ impl Upload {
     }
 
     /// Saves a hold for the DAGs below `roots`, and returns its ID. An upload that can be continued also keeps its own.
-    pub async fn finish(self, hold: Hold, roots: &[Cid]) -> Result<u64> {
+    pub async fn finish(self, hold: Hold, roots: &[Cid], privacy: Privacy) -> Result<u64> {
         let replaced = (!self.can_continue).then_some(self.hold.as_ref());
-        Ok(self.node.0.store.save_hold(hold, roots, replaced).await?)
+        Ok(self.node.0.store.save_hold(hold, roots, privacy, replaced).await?)
     }
 
     /// Returns for each block whether this upload, one of these pins or one of these holds has it. `holders` are those of

@@ -39,6 +39,7 @@ async fn no_option_of_a_pin_is_lost_on_any_way() {
         pin_update: Vec::new(),
         expire_at_seconds: EXPIRY_SECONDS,
         origins: vec![pinfold_common::address::parse_multiaddr(&origin).unwrap().to_vec()],
+        private: None,
     };
 
     let query = format!(

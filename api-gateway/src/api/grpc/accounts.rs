@@ -22,13 +22,8 @@ impl accounts_server::Accounts for AccountsApi {
         let user = user_of(&request)?;
         let users = self.0.users(&user)?.into_iter();
         let removed = self.0.removed_users(&user)?.into_iter();
-        let info = |types::User { name, role, created, quota_bytes, max_pins, suspended, .. }| api::UserInfo {
-            suspended,
-            quota_bytes,
-            max_pins,
-            name,
-            role,
-            created,
+        let info = |types::User { name, role, created, quota_bytes, max_pins, suspended, default_privacy, .. }| {
+            api::UserInfo { default_privacy, suspended, quota_bytes, max_pins, name, role, created }
         };
         Ok(Response::new(api::ListUsersReply {
             users: users.map(info).collect(),

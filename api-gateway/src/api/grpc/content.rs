@@ -43,6 +43,18 @@ impl content_server::Content for ContentApi {
         Ok(Response::new(blocks.boxed()))
     }
 
+    async fn create_download_link(
+        &self,
+        request: Request<api::CreateDownloadLinkRequest>,
+    ) -> Result<Response<api::DownloadLink>, Status> {
+        Ok(Response::new(self.0.create_download_link(&user_of(&request)?, request.into_inner()).await?))
+    }
+
+    async fn end_links(&self, request: Request<api::EndLinksRequest>) -> Result<Response<api::EndLinksReply>, Status> {
+        self.0.end_links(&user_of(&request)?, request.into_inner().user).await?;
+        Ok(Response::new(api::EndLinksReply {}))
+    }
+
     async fn find_providers(
         &self,
         request: Request<api::FindProvidersRequest>,

@@ -7,6 +7,7 @@ use futures::stream::{self, BoxStream};
 use multiaddr::{Multiaddr, Protocol};
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes};
 use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::status::Filter;
 use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
 use pinfold_common::{Cid, Error};
@@ -20,6 +21,7 @@ use super::{check_key, user_of};
 use crate::auth::User;
 use crate::cluster::fanout::{Asked, ListingRequest, Scope};
 use crate::cluster::found;
+use crate::operations::Subject;
 use crate::operations::{
     ChangedPin, IfGone, ListRequest, Listed, NameMatch, Objects, Operations, PinChunk, SearchPage, SearchQuery,
     Statuses,
@@ -100,6 +102,23 @@ impl pins_server::Pins for PinsApi {
         let user = user_of(&request)?;
         let item = request.into_inner();
         self.submit(&user, check_request(item.request)?, item.request_key).await
+    }
+
+    async fn check_privacy(
+        &self,
+        request: Request<api::CheckPrivacyRequest>,
+    ) -> Result<Response<api::PrivacyReport>, Status> {
+        let user = user_of(&request)?;
+        let api::CheckPrivacyRequest { cids, name } = request.into_inner();
+        let subject = if !name.is_empty() {
+            Subject::Name(&name)
+        } else if !cids.is_empty() {
+            Subject::Pins(cids.iter().map(|cid| pinfold_common::ids::cid_from_bytes(cid)).collect::<Result<_, _>>()?)
+        } else {
+            let obstacle = self.0.obstacle_to_privacy(&user).await?.unwrap_or_default();
+            return Ok(Response::new(api::PrivacyReport { obstacle, ..api::PrivacyReport::default() }));
+        };
+        Ok(Response::new(self.0.privacy_report(&user, &subject).await?))
     }
 
     async fn pin_many(&self, request: Request<api::PinManyRequest>) -> Result<Response<api::PinManyReply>, Status> {
@@ -325,6 +344,7 @@ fn search_query(request: api::SearchRequest) -> Result<SearchQuery, Error> {
         owner: request.owner,
         min_bytes: request.min_size_bytes,
         max_bytes: request.max_size_bytes,
+        privacy: request.private.map(Privacy::of),
         order: request.order.try_into().map_err(|_| Error::invalid("order: unknown"))?,
         ..SearchQuery::default()
     })

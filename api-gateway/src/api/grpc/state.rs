@@ -2,7 +2,9 @@
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use pinfold_common::model::privacy;
 use pinfold_common::rpc::channel::explain;
+use pinfold_common::{Code, Error};
 use pinfold_proto::api::state_server;
 use pinfold_proto::consensus::{CreateBackupCall, ExportCall};
 use pinfold_proto::{api, types};
@@ -20,10 +22,20 @@ impl state_server::State for StateApi {
 
     async fn export(&self, request: Request<api::ExportRequest>) -> Result<Response<Self::ExportStream>, Status> {
         let user = user_of(&request)?;
-        let api::ExportRequest { consistent, accounts, name_keys } = request.into_inner();
+        let api::ExportRequest { consistent, accounts, name_keys, keeps_privacy } = request.into_inner();
         let call = ExportCall { consistent, accounts, name_keys, ..ExportCall::default() };
-        let cluster_id = self.0.members(&user)?.peerset.cluster_id.clone();
-        let replies = self.0.export(&user, call).await?.map(move |reply| Ok(public_export(reply?, &cluster_id)));
+        let view = self.0.members(&user)?;
+        if accounts && !keeps_privacy && view.has_private {
+            let why = "this cluster has private content, which this client's backup would make public; use ctl 0.6.0 or later";
+            return Err(Error::new(Code::Incompatible, why).into());
+        }
+        let replies = self.0.export(&user, call).await?.map(move |reply| {
+            let mut reply = public_export(reply?, &view.peerset.cluster_id);
+            if !keeps_privacy {
+                reply.pins.iter_mut().for_each(privacy::mark);
+            }
+            Ok(reply)
+        });
         Ok(Response::new(replies.boxed()))
     }
 

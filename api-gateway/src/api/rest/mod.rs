@@ -3,6 +3,7 @@
 //! `docs/reference/rest-api.md` describes the API for its users.
 
 mod add;
+mod downloads;
 mod events;
 mod links;
 mod monitor;
@@ -32,9 +33,11 @@ use pinfold_http::{Cors, Forwarded};
 use self::paths::{Cleaned, clean, escape_path};
 use self::respond::Answer;
 use self::routes::{Route, route};
+use super::pipeline::with_cors;
 use crate::api::pipeline::{NoRoute, ResponseCounters, with_access_control};
 use crate::auth::{AccessControl, User};
 use crate::config::Config;
+use crate::operations::DOWNLOAD_PATH;
 use crate::operations::Operations;
 use crate::operations::add::link;
 
@@ -74,6 +77,8 @@ impl Rest {
         let routed = |request, user| self.routed(request, user);
         let answer = if request.uri().path() == link::PATH {
             Box::pin(self.answer_link(request)).await
+        } else if request.uri().path().strip_prefix(DOWNLOAD_PATH).is_some_and(|rest| rest.starts_with('/')) {
+            Box::pin(with_cors(&self.cors, request, |request| routed(request, User::Nobody))).await
         } else {
             with_access_control(&self.access_control, &self.cors, request, refuse, routed).await
         };
@@ -91,7 +96,9 @@ impl Rest {
             Cleaned::Trailing(target) => return redirect_trailing(&parts, &target),
             Cleaned::Moved(target) => return redirect(StatusCode::MOVED_PERMANENTLY, &location(&parts, &target)),
         }
-        match route(&parts.method, &path) {
+        let is_file = path.starts_with("/files/") || path.starts_with(DOWNLOAD_PATH);
+        let method = if is_file && parts.method == Method::HEAD { &Method::GET } else { &parts.method };
+        match route(method, &path) {
             Err(NoRoute::WrongMethod) => respond::bare(StatusCode::METHOD_NOT_ALLOWED),
             Err(NoRoute::NotFound) => self.finish(respond::error(&Error::not_found("not found"))),
             Ok((route, entry)) => {
@@ -133,6 +140,10 @@ impl Call<'_> {
             Route::CreateUploadLink => self.create_upload_link().await,
             Route::ResultOfLink => self.result_of_link().await,
             Route::UploadWithLink => Box::pin(self.upload_with_link(body)).await,
+            Route::File => Box::pin(self.file()).await,
+            Route::DownloadWithLink => Box::pin(self.download_with_link()).await,
+            Route::CreateDownloadLink => Box::pin(self.create_download_link()).await,
+            Route::EndLinks => self.end_links().await,
             Route::Allocations => self.allocations().await,
             Route::Allocation { cid } => self.allocation(cid).await,
             Route::StatusAll => self.status_all().await,

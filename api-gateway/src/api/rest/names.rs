@@ -7,6 +7,7 @@ use axum::body::Body;
 use http::StatusCode;
 use pinfold_common::content_address::to_cid;
 use pinfold_common::model::names::{configuration, parse_condition, text};
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::size::parse_size;
 use pinfold_common::time::parse_duration;
 use pinfold_common::{Code, Error, Result};
@@ -16,6 +17,8 @@ use tokio::sync::oneshot;
 use super::Call;
 use super::respond::{self, Answer};
 use crate::api::multipart;
+use crate::api::pin_options;
+use crate::operations::Subject;
 use crate::operations::add::{AddParams, Format, Placing, Shape};
 
 impl Call<'_> {
@@ -78,6 +81,7 @@ impl Call<'_> {
 
     /// Answers with status 202 while a version is pending.
     async fn moved(&self, name: Name, wait: Option<Duration>) -> Result<Answer> {
+        let name = self.when_obeyed(name).await?;
         let name = self.rest.operations.until_moved(&self.user, name, wait.unwrap_or_default()).await?;
         let mut answer = respond::json(&text::to_json(&name));
         *answer.status_mut() = if name.pending.is_some() { StatusCode::ACCEPTED } else { StatusCode::OK };
@@ -92,6 +96,7 @@ impl Call<'_> {
             ttl_seconds: self.parsed("ttl", seconds)?,
             add_domains: self.all("add-domain"),
             site: if self.query.get("site").is_empty() { None } else { Some(self.query.flag("site", false)?) },
+            private: pin_options::privacy(&self.query)?.map(Privacy::is_private),
         })
     }
 
@@ -117,7 +122,16 @@ impl Call<'_> {
             ..configuration(name, &self.settings()?)
         };
         let configured = self.rest.operations.configure_name(&self.user, request).await?;
-        Ok(respond::json(&text::to_json(&configured)))
+        Ok(respond::json(&text::to_json(&self.when_obeyed(configured).await?)))
+    }
+
+    /// If the request states the privacy, waits for the peers, and adds what the user should know to the warnings.
+    async fn when_obeyed(&self, mut name: Name) -> Result<Name> {
+        if pin_options::privacy(&self.query)?.is_some() {
+            let warnings = self.rest.operations.privacy_warnings(&self.user, Subject::Name(&name.name)).await;
+            name.warnings.extend(warnings);
+        }
+        Ok(name)
     }
 
     pub(super) async fn remove_name(&self, name: &str) -> Result<Answer> {

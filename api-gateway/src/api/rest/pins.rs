@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use http::HeaderValue;
 use http::StatusCode;
 use pinfold_common::formats::json::{PinSource, PinWriter, StatusWriter};
 use pinfold_common::ids::parse_cid;
@@ -21,6 +22,7 @@ use crate::api::pin_options::{self, Options};
 use crate::api::pipeline::request_key;
 use crate::cluster::fanout::{Asked, ListingRequest, Scope};
 use crate::cluster::found;
+use crate::operations::Subject;
 use crate::operations::{ListRequest, MAX_WAIT, PinChunk, Statuses, check_path};
 
 /// Maximum number of CIDs in the query parameter `cids`.
@@ -68,6 +70,7 @@ impl Call<'_> {
 
     async fn submit(&self, cid: Cid, options: Options) -> Result<Answer> {
         let wait = self.wait_limit()?;
+        let states_privacy = options.pin.privacy.is_some();
         // For `pin-update`, IPFS Cluster returns the pin as it is stored in the pinset.
         let is_update = options.pin.pin_update.is_some_and(|from| from != cid);
         let request = PinRequest {
@@ -81,7 +84,15 @@ impl Call<'_> {
             true => PinSource::State,
             false => PinSource::Submitted { user_allocations: &reply.user_allocations },
         };
-        self.wait(&cid, wait, pin_answer(reply.pin.as_ref(), source)?).await
+        let mut answer = pin_answer(reply.pin.as_ref(), source)?;
+        if states_privacy {
+            for warning in self.rest.operations.privacy_warnings(&self.user, Subject::Pins(vec![cid])).await {
+                if let Ok(value) = HeaderValue::from_str(&warning) {
+                    answer.headers_mut().append("x-privacy-warning", value);
+                }
+            }
+        }
+        self.wait(&cid, wait, answer).await
     }
 
     pub(super) async fn unpin(&self, text: &str) -> Result<Answer> {

@@ -20,6 +20,10 @@ pub enum Route<'a> {
     CreateUploadLink,
     UploadWithLink,
     ResultOfLink,
+    File,
+    CreateDownloadLink,
+    DownloadWithLink,
+    EndLinks,
     Allocations,
     Allocation {
         cid: &'a str,
@@ -113,6 +117,7 @@ const PIN_OPTIONS: &[&str] = &[
     "meta-",
     "pin-update",
     "origins",
+    "private",
 ];
 const ADD_OPTIONS: &[&str] = &[
     "layout",
@@ -146,6 +151,7 @@ const LINK_TERMS: &[&str] = &[
     "meta-",
     "cid-version",
     "wrap-with-directory",
+    "private",
 ];
 const CONDITIONS: &[&str] = &[
     "name",
@@ -160,10 +166,12 @@ const CONDITIONS: &[&str] = &[
     "min-size",
     "max-size",
     "sort",
+    "private",
 ];
 const VERSION: &[&str] = &["cid", "if-current", "format", "wrap-with-directory", "message", "preview", "force"];
 /// The settings of a name that can change together with a version, and the others.
-const PUBLISH_SETTINGS: &[&str] = &["keep", "replication-min", "replication-max", "ttl", "add-domain", "site"];
+const PUBLISH_SETTINGS: &[&str] =
+    &["keep", "replication-min", "replication-max", "ttl", "add-domain", "site", "private"];
 const NAME_SETTINGS: &[&str] = &[
     "remove-domain",
     "remove-previews",
@@ -176,6 +184,7 @@ const NAME_SETTINGS: &[&str] = &[
     "force",
     "approve",
 ];
+const DOWNLOAD: &[&str] = &["format", "download"];
 const PAGE: &[&str] = &["after", "limit"];
 const LOCAL: &[&str] = &["local"];
 const WAIT: &[&str] = &["wait"];
@@ -209,7 +218,7 @@ const fn delete(
     Entry { method: Method::DELETE, pattern, permission, parameters, route }
 }
 
-pub static ROUTES: [Entry; 44] = [
+pub static ROUTES: [Entry; 49] = [
     get("/id", READ, &[], |_| Route::Id),
     get("/version", READ, &[], |_| Route::Version),
     get("/health", None, &[], |_| Route::Health),
@@ -220,6 +229,11 @@ pub static ROUTES: [Entry; 44] = [
     post("/upload-links", PIN, &[LINK_TERMS], |_| Route::CreateUploadLink),
     post("/upload", None, &[&["upload-link"]], |_| Route::UploadWithLink),
     get("/upload", None, &[&["upload-link"]], |_| Route::ResultOfLink),
+    get("/files/ipfs/{path}", READ, &[DOWNLOAD], |_| Route::File),
+    get("/files/names/{path}", READ, &[DOWNLOAD], |_| Route::File),
+    post("/download-links", PIN, &[&["cid", "name", "path", "lifetime"]], |_| Route::CreateDownloadLink),
+    get("/download/{path}", None, &[&["download-link"], DOWNLOAD], |_| Route::DownloadWithLink),
+    delete("/links", PIN, &[&["user"]], |_| Route::EndLinks),
     get("/allocations", READ, &[PAGE, &["filter", "consistent"]], |_| Route::Allocations),
     get("/allocations/{cid}", READ, &[PIN_OPTIONS, &["consistent"]], |cid| Route::Allocation { cid }),
     get("/pins", READ, &[LOCAL, PAGE, &["filter", "cids"]], |_| Route::StatusAll),

@@ -14,6 +14,7 @@ use pinfold_proto::types::KeyValue;
 use super::Call;
 use super::respond::{self, Answer};
 use crate::api::pin_options::metadata;
+use crate::api::pin_options::privacy;
 use crate::operations::{NameMatch, SearchPage, SearchQuery};
 
 impl Call<'_> {
@@ -46,6 +47,8 @@ impl Call<'_> {
                 .map_err(|_| Error::invalid("parameter status invalid: unknown status"))?,
             peer: peer.map(PeerBytes::from),
             cids: None,
+            privacy: privacy(&self.query)?,
+            has_private_request: false,
             viewer: Default::default(),
             since: self.time("since", OfDay::Start)?,
             until: self.time("until", OfDay::End)?,

@@ -16,6 +16,7 @@ use super::respond::{Answer, redirect};
 use super::routes::ROOT;
 use super::text::time;
 use super::visitor::Visitor;
+use crate::api::web::downloads;
 use crate::auth::{Denied, Presented, Refusal};
 
 const DAY_SECONDS: i64 = 24 * 3600;
@@ -77,6 +78,7 @@ pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
                 (own_password(visitor))
             }
         }
+        @if visitor.may(Permission::Pin) { div.actions { (downloads::end_links_button(visitor)) } }
     };
     Ok(Content { title: "Access".to_owned(), section: Section::Access, pace: Pace::Never, markup })
 }
@@ -276,7 +278,12 @@ pub async fn set_password(web: &Web, visitor: &Visitor, name: &str, form: &Query
 pub async fn set_access(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {
     visitor.user.require(Permission::Admin)?;
     let role = parse_role(form.get("role"))?.into();
-    let change = types::AccessChange { name: name.to_owned(), role, suspended: Some(form.is_true("suspended")) };
+    let change = types::AccessChange {
+        name: name.to_owned(),
+        role,
+        suspended: Some(form.is_true("suspended")),
+        default_privacy: None,
+    };
     web.operations.set_access(&visitor.user, change).await?;
     Ok(redirect(&format!("{ROOT}access/users/{name}?done=changed")))
 }

@@ -15,10 +15,12 @@ use super::Web;
 use super::choices::{Choices, copies_field, expiry_field, name_field};
 use super::controls::{input, token};
 use super::layout::{Content, Pace, Section};
+use super::privacy;
 use super::respond::{Answer, redirect};
 use super::routes::ROOT;
 use super::visitor::{Visitor, check_form};
 use crate::api::multipart::{self, Form};
+use crate::api::web::choices::{PRIVACY_FIELD, parse_privacy};
 use crate::operations::add::{AddParams, RunningUpload, Shape};
 
 pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
@@ -27,6 +29,7 @@ pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     let options = html! {
         (name_field(""))
         div.row { (copies_field(None, peers)) (expiry_field(None)) }
+        (privacy::field(web, visitor))
     };
     let markup = html! {
         h1 { "Add content" }
@@ -134,6 +137,7 @@ fn params(form: &Form) -> Result<AddParams> {
         ..AddParams::default()
     };
     let default_name = if form.is_wrapped() { format!("{} …", form.first_name) } else { form.first_name.clone() };
+    params.pin.privacy = parse_privacy(form.get(PRIVACY_FIELD))?;
     params.pin.name = choices.name.clone().unwrap_or(default_name);
     (params.pin.replication_factor_min, params.pin.replication_factor_max) = (min, max);
     if let Some(seconds) = choices.expire_at_seconds.filter(|seconds| *seconds != 0) {

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use pinfold_common::model::phrases::copies;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::pin::{MAX_NAME_BYTES, PinRequest};
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
@@ -32,11 +33,13 @@ pub struct Choices {
     /// Unix time; 0 if the pin never expires.
     pub expire_at_seconds: Option<i64>,
     pub name: Option<String>,
+    pub privacy: Option<Privacy>,
 }
 
 impl Choices {
     pub fn parse(form: &Query<'_>, now: Timestamp) -> Result<Choices> {
-        Choices::new(form.get(COPIES), form.get(EXPIRY), form.get(NAME), now)
+        let choices = Choices::new(form.get(COPIES), form.get(EXPIRY), form.get(NAME), now)?;
+        Ok(Choices { privacy: parse_privacy(form.get(PRIVACY_FIELD))?, ..choices })
     }
 
     pub fn new(copies: &str, expires: &str, name: &str, now: Timestamp) -> Result<Choices> {
@@ -57,7 +60,7 @@ impl Choices {
             return Err(Error::invalid(format!("name: {} bytes, at most {MAX_NAME_BYTES} allowed", name.len())));
         }
         let name = Some(name.trim().to_owned()).filter(|name| !name.is_empty());
-        Ok(Choices { factors, expire_at_seconds, name })
+        Ok(Choices { factors, expire_at_seconds, name, privacy: None })
     }
 
     pub fn request(&self, cid: &Cid) -> Result<PinRequest> {
@@ -68,6 +71,7 @@ impl Choices {
             replication_factor_max: max,
             name: self.name.clone(),
             expire_at_seconds: self.expire_at_seconds,
+            private: self.privacy.map(Privacy::is_private),
             ..api::PinRequest::default()
         };
         request.try_into()
@@ -126,6 +130,17 @@ pub fn expiry_field(existing: Option<&types::PinOptions>) -> Markup {
 
 pub fn name_field(current: &str) -> Markup {
     html! { (input("Name", NAME, &[("value", current), ("maxlength", "1000"), ("autocomplete", "off")])) }
+}
+
+pub const PRIVACY_FIELD: &str = "privacy";
+
+pub fn parse_privacy(value: &str) -> Result<Option<Privacy>> {
+    match value {
+        "" => Ok(None),
+        "private" => Ok(Some(Privacy::Private)),
+        "public" => Ok(Some(Privacy::Public)),
+        _ => Err(Error::invalid("privacy: choose private or public")),
+    }
 }
 
 #[cfg(test)]

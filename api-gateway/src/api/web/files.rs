@@ -10,17 +10,23 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pinfold_common::ids::parse_cid;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::model::pin::label;
+use pinfold_common::model::privacy::is_private;
+use pinfold_common::model::viewer::part_of_user;
 use pinfold_common::query::Query;
 use pinfold_common::{Cid, Error, Result};
+use pinfold_proto::Permission;
 use pinfold_proto::consensus::Consistency;
+use pinfold_proto::types::Pin;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Web;
 use super::controls::{Tone, tag};
 use super::layout::{Content, Pace, Section};
+use super::privacy;
 use super::routes::ROOT;
 use super::text::{short, size};
 use super::visitor::Visitor;
+use crate::api::web::downloads;
 use crate::operations::ClusterBlocks;
 
 const ROWS_PER_PAGE: usize = 200;
@@ -82,10 +88,12 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str, query: &Query<'_>) -
     let blocks = web.operations.blocks(&visitor.user, ReaderMemory::default())?;
     let too_slow = |_| Error::unavailable("the folder could not be read in time; try again, or use `ctl ls`");
     let listing = timeout(DEADLINE, read_page(&blocks, root, &path, skipped)).await.map_err(too_slow)??;
-    let gateway = web.observed.gateway(&web.operations, visitor).await;
+    let pin = web.operations.get(&visitor.user, &root, Consistency::Local).await?.pin;
+    let is_own = |pin: &Pin| visitor.may(Permission::Admin) || part_of_user(pin, visitor.user.name()).is_some();
+    let may_link = visitor.may(Permission::Pin) && pin.as_ref().is_some_and(is_own);
 
     let markup = html! {
-        h1 { "Files of " a href={ (ROOT) "pins/" (root) } { (name) } }
+        h1 { "Files of " a href={ (ROOT) "pins/" (root) } { (name) } (privacy::lock(pin.as_ref().is_some_and(is_private))) }
         nav.lead aria-label="Folder" {
             a href=(folder_page(&root, &[])) { "top" }
             @for depth in 1..=path.len() { " / " a href=(folder_page(&root, &path[..depth])) { (path[depth - 1]) } }
@@ -101,7 +109,14 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str, query: &Query<'_>) -
                         @for (entry_name, entry) in &listing.rows {
                             @let shown = if entry_name.is_empty() { path.last().unwrap_or(&name) } else { entry_name };
                             tr {
-                                th scope="row" { (entry_link(&root, &path, shown, entry, gateway.as_deref())) }
+                                th scope="row" {
+                                    (entry_link(&root, &path, shown, entry))
+                                    @if may_link && !entry_name.is_empty() && entry.kind != EntryKind::Folder {
+                                        " "
+                                        a href=(folder_page(&root, &[&path[..], std::slice::from_ref(entry_name)].concat()))
+                                            aria-label={ "Share " (shown) } { small { "share" } }
+                                    }
+                                }
                                 td.number { (entry_size(entry)) }
                             }
                         }
@@ -112,23 +127,22 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str, query: &Query<'_>) -
         @if listing.has_more {
             div.actions { a.button href={ (folder_page(&root, &path)) "&from=" (skipped + ROWS_PER_PAGE) } { "More" } }
         }
+        @if may_link { (downloads::link_form(visitor, ("cid", &root.to_string()), &path.join("/"))) }
     };
     Ok(Content { title: format!("Files of {name}"), section: Section::Pins, pace: Pace::Never, markup })
 }
 
-fn entry_link(root: &Cid, folder: &[String], name: &str, entry: &Entry, gateway: Option<&str>) -> Markup {
+fn entry_link(root: &Cid, folder: &[String], name: &str, entry: &Entry) -> Markup {
     html! {
-        @match (&entry.kind, gateway) {
+        @match &entry.kind {
             // A name that is not UTF-8 cannot be part of a path.
-            (EntryKind::Folder, _) if name.contains(char::REPLACEMENT_CHARACTER) => {
+            EntryKind::Folder if name.contains(char::REPLACEMENT_CHARACTER) => {
                 a href=(files_page(&entry.cid.to_string())) { (name) "/" }
             }
-            (EntryKind::Folder, _) => a href=(folder_page(root, &[folder, &[name.to_owned()]].concat())) { (name) "/" },
-            (EntryKind::File { .. }, Some(gateway)) => {
-                a href={ (gateway.trim_end_matches('/')) "/ipfs/" (entry.cid) "?filename=" (encoded(name)) } { (name) }
-            }
-            (EntryKind::Symlink { target }, _) => { (name) " " small { "→ " (target) } }
-            (EntryKind::File { .. } | EntryKind::Other, _) => (name),
+            EntryKind::Folder => a href=(folder_page(root, &[folder, &[name.to_owned()]].concat())) { (name) "/" },
+            EntryKind::File { .. } => a href={ (downloads::FILES) (entry.cid) "/" (encoded(name)) } { (name) },
+            EntryKind::Symlink { target } => { (name) " " small { "→ " (target) } }
+            EntryKind::Other => (name),
         }
     }
 }

@@ -54,9 +54,10 @@ pub struct Content {
 
 /// Messages about completed actions. After an action, the browser is redirected to a page whose address names the
 /// message. Reloading that page does not repeat the action.
-const NOTICES: [(&str, &str); 25] = [
+const NOTICES: [(&str, &str); 26] = [
     ("published", "Published. The name points to the new version."),
     ("publishing", "The name moves when the new version has enough complete copies."),
+    ("links-ended", "All your download links and upload links have ended."),
     ("name-removed", "The name has been removed, and its versions are unpinned."),
     ("restored", "The pin is back. The peers now check their copies."),
     ("cancelled", "The upload is cancelled, and no longer counts towards a quota."),

@@ -11,6 +11,7 @@ mod choices;
 mod controls;
 mod cookies;
 mod disks;
+mod downloads;
 mod files;
 mod layout;
 mod live;
@@ -21,6 +22,7 @@ mod peer;
 mod peers;
 mod picture;
 mod pins;
+mod privacy;
 mod progress;
 mod publishing;
 mod remarks;
@@ -124,6 +126,16 @@ impl Web {
         if is_https { Security::Tls } else { self.security }
     }
 
+    /// The scheme and the host with which the browser has reached the page.
+    fn origin(&self, head: &Request<()>) -> String {
+        let header = |name| head.headers().get(name).and_then(|value| value.to_str().ok());
+        let scheme = if self.security(head) == Security::Tls { "https" } else { "http" };
+        let host = head.uri().authority().map(|authority| authority.as_str()).or(header("host")).unwrap_or_default();
+        header("origin")
+            .filter(|origin| origin.contains("://"))
+            .map_or_else(|| format!("{scheme}://{host}"), str::to_owned)
+    }
+
     async fn routed(self: &Arc<Web>, head: &Request<()>, path: &str, body: Body, cookies: &Cookies) -> Answer {
         let form_token = cookies.form_token();
         if path == LOGIN && head.method() == Method::POST {
@@ -137,6 +149,9 @@ impl Web {
         let visitor = Visitor { user, form_token, host: host_of(head) };
         let revoked = || self.access_control.revocation(&visitor.user);
         let outcome = match *head.method() {
+            Method::GET | Method::HEAD if path.starts_with(downloads::FILES) => {
+                downloads::serve_file(self, &visitor, &head.clone().into_parts().0).await
+            }
             Method::GET | Method::HEAD => self.show(&visitor, path, head.uri().query().unwrap_or_default()).await,
             Method::POST => self.act(&visitor, head, path, revocable_request(body, revoked())).await,
             _ => return wrong_method(&visitor),
@@ -225,6 +240,10 @@ impl Web {
             Action::DrainPeer { peer } => peer::drain(self, visitor, peer, peer::Service::End).await,
             Action::KeepPeer { peer } => peer::drain(self, visitor, peer, peer::Service::Continue).await,
             Action::RemovePeer { peer } => peer::remove(self, visitor, peer, &form).await,
+            Action::SetPinPrivacy { cid } => privacy::set_of_pin(self, visitor, cid, &form).await.map(page),
+            Action::SetNamePrivacy { name } => privacy::set_of_name(self, visitor, name, &form).await.map(page),
+            Action::CreateLink => downloads::create_link(self, visitor, &self.origin(head), &form).await.map(page),
+            Action::EndLinks => downloads::end_links(self, visitor).await,
             Action::CreateName => names::create(self, visitor, &form).await,
             Action::Rollback { name } => publishing::roll_back(self, visitor, name, &form).await,
             Action::Promote { name } => publishing::promote(self, visitor, name, &form).await,

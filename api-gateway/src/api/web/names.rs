@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use pinfold_common::Result;
 use pinfold_common::model::names::{current, text};
 use pinfold_common::model::phrases::{count, reachability};
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::Permission;
@@ -14,11 +15,14 @@ use super::Web;
 use super::controls::{Tone, bar, button, button_for, confirmation, input, require_confirmation, tag, token};
 use super::files::{changes_page, files_page};
 use super::layout::{Content, Pace, Section};
+use super::privacy;
 use super::publishing::{page_of, preview_table, publish_card};
 use super::respond::{Answer, redirect};
 use super::routes::ROOT;
 use super::text::{sentence, short, size, time};
 use super::visitor::Visitor;
+use crate::api::web::choices::{PRIVACY_FIELD, parse_privacy};
+use crate::api::web::downloads;
 
 pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
     let names = web.operations.names(&visitor.user).await?;
@@ -38,6 +42,7 @@ pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
                     (token(visitor))
                     (input("Name, such as my-blog", "name", &[("required", ""), ("autocomplete", "off"), ("autocapitalize", "none")]))
                     label.check { input type="checkbox" name="site" value="true"; "It is a website: check each version" }
+                    (privacy::field(web, visitor))
                     div.actions { button.primary { "Create" } }
                 }
             }
@@ -70,7 +75,7 @@ fn name_row(name: &Name, now: Timestamp) -> Markup {
     let newest = name.versions.first();
     html! {
         tr {
-            th scope="row" { a href=(page_of(&name.name)) { (name.name) } }
+            th scope="row" { a href=(page_of(&name.name)) { (name.name) } (privacy::lock(name.private)) }
             td { (text::kind(name)) }
             td {
                 @if let Some(version) = newest { (version.number) " " }
@@ -89,6 +94,7 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
     let now = Timestamp::now();
     let page = page_of(label);
     let gateway = web.observed.gateway(&web.operations, visitor).await;
+    let gateway = gateway.filter(|_| !name.private);
     let url = gateway.as_ref().and_then(|gateway| text::url(&name, gateway));
     let is_owner = visitor.user.name() == name.owner;
     let may_change = visitor.may(Permission::Admin) || (visitor.may(Permission::Pin) && is_owner);
@@ -98,9 +104,9 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
         None => html! {},
     };
     let markup = html! {
-        h1 { (name.name) }
+        h1 { (name.name) (privacy::lock(name.private)) }
         @if let Some(following) = &name.following { p.lead { (text::following(following, now)) } }
-        @if let Some(link) = text::link(&name) {
+        @if let Some(link) = text::link(&name).filter(|_| !name.private) {
             p.lead { code { (link) } " " button type="button" data-copy=(link) hidden { "Copy" } }
         }
         @if !name.domains.is_empty() { p { "Also at " (name.domains.join(", ")) "." } }
@@ -118,6 +124,10 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
             p.empty { "There is no version yet." }
         } @else {
             (version_table(&name, may_publish.then_some(visitor), now))
+        }
+        @if may_change && !name.versions.is_empty() { (downloads::link_form(visitor, ("name", label), "")) }
+        @if may_change && name.sharing.is_none() && name.mirroring.is_none() && name.domains.is_empty() {
+            div.actions { (privacy::switch(visitor, &page, name.private)) }
         }
         @if may_change {
             details id="remove" data-keep {
@@ -234,6 +244,7 @@ pub async fn create(web: &Web, visitor: &Visitor, form: &Query<'_>) -> Result<An
         name: form.get("name").trim().to_owned(),
         existence: Existence::MustBeNew.into(),
         site: form.is_true("site").then_some(true),
+        private: parse_privacy(form.get(PRIVACY_FIELD))?.map(Privacy::is_private),
         ..ConfigureName::default()
     };
     let created = web.operations.configure_name(&visitor.user, request).await?;

@@ -11,6 +11,7 @@ use pinfold_common::memory::ReaderMemory;
 use pinfold_common::model::names::{current, holding_name};
 use pinfold_common::model::pin::{PinMode, known_size, label};
 use pinfold_common::model::pin_filter::{Condition, matching_parts};
+use pinfold_common::model::viewer::Viewer;
 use pinfold_common::program::workers::Run;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::change_name_call::Change;
@@ -87,6 +88,7 @@ impl<'a> Selection<'a> {
 
     /// `None` if the pin is not shared.
     pub fn entry(&self, pin: &Pin) -> Option<Entry> {
+        let pin = &*Viewer::Stranger.sees(pin)?;
         let is_list = pin.owners.iter().any(|owner| holding_name(owner).is_some_and(|name| self.lists.contains(name)));
         if is_list {
             return None;

@@ -20,6 +20,7 @@ use self::delivery::{Delivery, PAUSE};
 use self::ledger::Ledger;
 use super::acting;
 use crate::cluster::Cluster;
+use crate::cluster::private_cids::without_private_cids;
 use crate::webhook::Webhook;
 
 const FILE_NAME: &str = "notifications.json";
@@ -82,7 +83,8 @@ impl Notifier {
             let is_due = self.next_post <= Instant::now() + PAUSE;
             let Some(text) = self.ledger.waiting.front().filter(|_| is_due) else { return };
             tokio::time::sleep_until(self.next_post).await;
-            let result = self.webhook.post(self.delivery.text(text)).await;
+            let shown = without_private_cids(&self.cluster, self.delivery.text(text)).await;
+            let result = self.webhook.post(&shown).await;
             let next = self.delivery.record(&result);
             self.next_post = Instant::now() + next.pause;
             match result.map_err(|failure| failure.error) {

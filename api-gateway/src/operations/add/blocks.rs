@@ -61,7 +61,7 @@ impl Operations {
             params.upload_key = ring::digest::digest(&ring::digest::SHA256, &own).as_ref().to_vec();
         }
 
-        let added = offered::receive(&self.uploads.for_next_upload(user), &params, parts, notices).await;
+        let added = offered::receive(&self.upload_context(user), &params, parts, notices).await;
         let root = added.as_ref().map(|done| done.root.to_string()).unwrap_or_default();
         audit::record(user, if is_restore { "restore from a backup" } else { "add" }, &root, &added);
         let added = shown(user, added);

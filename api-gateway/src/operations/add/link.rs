@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
 use pinfold_common::model::pin::{MAX_USER_ALLOCATIONS, PinOptions};
 use pinfold_common::model::reservation::PIN_OF_LINK_REMOVED;
-use pinfold_common::rpc::channel::call;
+
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::Permission;
 use pinfold_proto::api::{CreateUploadLinkRequest, UploadLink};
-use pinfold_proto::consensus::change_accounts_call::Change;
-use pinfold_proto::consensus::{Consistency, PositionCall, UseLinkCall};
+
+use pinfold_proto::consensus::UseLinkCall;
 use pinfold_proto::types::UsedLink;
 use tokio::sync::mpsc;
 
@@ -27,7 +27,7 @@ use super::hash_only::HashOnly;
 use super::{AddContext, AddParams, Input, Placing, Shape, Target, add};
 use crate::auth::User;
 use crate::auth::links::{self, Claims, Issuer, Link};
-use crate::cluster::READ_DEADLINE;
+
 use crate::operations::{Operations, audit};
 
 pub const PATH: &str = "/upload";
@@ -71,18 +71,13 @@ impl Operations {
             return Err(Error::invalid("the pin would expire before the link; shorten the lifetime of the link"));
         }
         // The holder could do nothing about options that the cluster refuses.
-        self.uploads.target.allocate(&params.pin, &params.placing.user_allocations, 0).await?;
+        super::placement::choose_peers(&self.upload_context(user), &params, &[]).await?;
 
-        let session_key = || self.accounts.current().and_then(|directory| directory.session_key.clone());
-        if session_key().is_none() {
-            self.change_accounts(Change::CreateSessionKey(true)).await?;
-        }
-        let key = session_key().ok_or_else(|| Error::unavailable("the key for upload links is not known yet"))?;
-        let request = PositionCall { consistency: Consistency::Local.into() };
-        let lineage = call("identify the state", READ_DEADLINE, self.cluster.pins().position(request)).await?.lineage;
-        let revision = self.accounts.current().map_or(0, |directory| directory.accounts.revision);
-        let text =
-            links::seal(&key, revision, &Claims { terms, expire_at_seconds, lineage, issuer: Issuer::of(user, &key) });
+        let directory = self.link_directory().await?;
+        let lineage = self.lineage().await?;
+        let issuer = Issuer::of(user, &directory);
+        let generation = directory.link_generation(user.name());
+        let text = links::seal(&directory, &Claims { terms, expire_at_seconds, lineage, issuer, generation });
         audit::record(user, "create an upload link", &params.pin.name, &text);
         let text = text?;
         Ok(UploadLink { path: format!("{PATH}?{PARAMETER}={text}"), expire_at_seconds })
@@ -138,13 +133,13 @@ impl Operations {
         let mut params = params_of(&link.claims.terms)?;
         params.placing.expected_bytes = request_bytes;
         params.description = format!("upload link {}", hex::encode(&link.id[..DESCRIBED_ID_BYTES]));
-        let context = self.uploads.for_next_upload(&link.user);
+        let context = self.upload_context(&link.user);
 
         let earlier = context.target.use_link(identity.clone()).await?;
         // The first attempt may have failed after its pin, because its destinations had lost the blocks.
         if earlier.is_pinned && !self.lacks_content(&link.user, &cid_from_bytes(&earlier.root)?).await {
             // The issuer may have removed the pin since, and it must not come back.
-            let context = AddContext { target: Arc::new(HashOnly), ..context };
+            let context = AddContext { target: Arc::new(HashOnly), operations: None, ..context };
             let root = add_silently(&context, AddParams { no_pin: true, ..params }, input).await?;
             return check_same(&earlier.root, &root).map(|()| root);
         }

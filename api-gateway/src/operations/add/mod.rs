@@ -16,6 +16,7 @@ mod placement;
 mod record;
 mod repeats;
 mod reservation;
+mod secrecy;
 mod silence;
 mod sink;
 mod target;
@@ -142,6 +143,8 @@ pub struct AddContext {
     /// Knows who has a quota. `None` for the uploads of the cluster itself.
     pub accounts: Option<Arc<Accounts>>,
     pub unreserved: Unreserved,
+    /// Knows what privacy an upload inherits. `None` for the uploads of the cluster itself.
+    pub operations: Option<Arc<Operations>>,
 }
 
 impl AddContext {
@@ -173,11 +176,8 @@ impl AddContext {
             budget,
             accounts: None,
             unreserved: Unreserved::default(),
+            operations: None,
         }
-    }
-
-    pub(super) fn for_next_upload(&self, user: &User) -> AddContext {
-        AddContext { requester: user.requester(), budget: self.budget.of_next_upload(), ..self.clone() }
     }
 }
 
@@ -202,6 +202,11 @@ impl RunningUpload {
 }
 
 impl Operations {
+    pub(super) fn upload_context(&self, user: &User) -> AddContext {
+        let operations = Some(Arc::new(self.clone()));
+        AddContext { requester: user.requester(), budget: self.upload_budget(), operations, ..self.uploads.clone() }
+    }
+
     /// Starts an upload in the background; see [`add`]. `read` reads the client's data and sends the elements of the
     /// upload. `params` may depend on the beginning of this data, so its errors are reported only after reading has
     /// started.
@@ -214,7 +219,7 @@ impl Operations {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let context = self.uploads.for_next_upload(&user);
+        let context = self.upload_context(&user);
         let operations = self.clone();
         start(context, read, |context, input, output| async move {
             user.require_role(Permission::Pin)?;
@@ -224,7 +229,7 @@ impl Operations {
                 user.require_own(Permission::Pin)?;
             }
             if params.only_hash {
-                let context = AddContext { target: Arc::new(hash_only::HashOnly), ..context };
+                let context = AddContext { target: Arc::new(hash_only::HashOnly), operations: None, ..context };
                 return add(&context, AddParams { no_pin: true, ..params }, input, output).await;
             }
             params.request_key = user.own_key(params.request_key);
@@ -244,7 +249,7 @@ impl Operations {
     /// Stores one block, and pins it unless `params.no_pin` is set. The blocks that it links to may be missing.
     pub async fn add_block(&self, user: &User, params: AddParams, block: Block) -> Result<Done> {
         user.require_own(Permission::Pin)?;
-        let context = self.uploads.for_next_upload(user);
+        let context = self.upload_context(user);
         // Nobody has to read the events, because a single block causes none.
         let (output, _) = mpsc::channel(1);
         let root = block.cid;

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pinfold_common::model::pin::PinOptions;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::connector::UnfinishedUploadCall;
 
+use super::secrecy;
 use super::target::Allocation;
 use super::{AddContext, AddParams};
 
@@ -80,7 +82,8 @@ pub(super) async fn choose_peers(context: &AddContext, params: &AddParams, keepi
         (keeping, 0)
     };
     let allocate = async |options: PinOptions| context.target.allocate(&options, preferred, bytes).await;
-    let options = PinOptions { pin_update: None, ..params.pin.clone() };
+    let privacy = secrecy::is_private(context, params).then_some(Privacy::Private);
+    let options = PinOptions { pin_update: None, privacy, ..params.pin.clone() };
     let may_have_fewer = !params.saved.is_empty() && params.pin.replication_factor_min > 1;
     match allocate(options.clone()).await {
         Err(error) if may_have_fewer && matches!(error.code, Code::NotEnoughPeers | Code::StorageFull) => {

@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use pinfold_common::model::names::{holding_name, payer};
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::requests::Requests;
 use pinfold_common::model::reservation::hash_of_dags;
 use pinfold_proto::connector::{PutBlocks, UploadTerms};
@@ -27,6 +28,7 @@ use super::placement::{Placement, place};
 use super::record;
 use super::repeats::Repeats;
 use super::reservation::{Reservation, Terms};
+use super::secrecy;
 use super::sink::{Sink, Stored};
 use super::{AddContext, AddParams, CarStats, Change, Done, Event, Format};
 
@@ -73,6 +75,8 @@ pub(super) struct Upload {
     /// The destinations of the blocks, which are chosen when the first block arrives.
     open: Option<(Placement, Sink)>,
     no_pin: bool,
+    /// Whether the destinations were told that the upload may be private.
+    began_private: bool,
     /// The key under which the destinations keep the upload. Empty if they do not.
     key: Vec<u8>,
 
@@ -98,6 +102,7 @@ impl Upload {
             pending_event: None,
             open: None,
             no_pin: params.no_pin,
+            began_private: false,
             key: Vec::new(),
 
             size: Size::default(),
@@ -226,8 +231,14 @@ impl Upload {
         }
         let terms = self.terms(&placement, earlier);
         let reservation = Reservation::new(self.context.target.clone(), self.context.unreserved.clone(), terms);
-        let first =
-            PutBlocks { upload: self.key.clone(), terms: reservation.terms_for_peers(), ..PutBlocks::default() };
+        self.began_private = secrecy::may_be_private(&self.context, &self.params);
+        let private = self.began_private.then_some(true);
+        let first = PutBlocks {
+            upload: self.key.clone(),
+            terms: reservation.terms_for_peers(),
+            private,
+            ..PutBlocks::default()
+        };
         let sink = Sink::open(
             &self.context,
             &placement.destinations,
@@ -361,6 +372,13 @@ impl Upload {
         Ok(())
     }
 
+    /// A wrapping folder has no name, so it gets that of its only entry.
+    fn file_name(&self, root: &Cid) -> String {
+        let wraps_one_entry = self.params.shape.wrap_with_directory && self.names.len() == 1;
+        let only_name = if wraps_one_entry { self.names.values().next() } else { None };
+        self.names.get(root).or(only_name).cloned().unwrap_or_default()
+    }
+
     /// The record of an upload without a pin. `None` while a member has 0.5.0.
     fn record(&self, roots: &[Cid], dag: Dag) -> Option<types::Reservation> {
         let reservation = self.reservation.as_ref().filter(|_| self.no_pin && self.context.target.has_records())?;
@@ -405,12 +423,24 @@ impl Upload {
         };
         let user = requester.as_ref().map_or("", |owner| payer(&owner.user));
         let all_roots = [&roots[..], &[root]].concat();
-        let record = self.record(&all_roots, dag);
+        let labelled = all_roots.iter().map(|root| (*root, self.file_name(root))).collect();
+        let privacy: HashMap<Cid, Privacy> = match secrecy::of_roots(&self.context, &self.params, labelled).await {
+            Ok(decided) => all_roots.iter().copied().zip(decided).collect(),
+            Err(error) => {
+                drop(sink);
+                self.pause().await;
+                return Err(error);
+            }
+        };
+        // The public roots of a mixed upload become public with their pins.
+        let private = privacy.values().any(|privacy| privacy.is_private());
+        let record = self.record(&all_roots, dag).map(|record| types::Reservation { private, ..record });
         let last = PutBlocks {
             ending: ending.into(),
             is_unpinned: self.no_pin,
             kept_for: (self.no_pin && self.params.keeps_unpinned).then(|| user.to_owned()),
             record: record.clone(),
+            private: (private || self.began_private).then_some(private),
             ..PutBlocks::default()
         };
         let stored = sink.finish(self.context.target.as_ref(), &all_roots, last).await;
@@ -451,9 +481,6 @@ impl Upload {
             ..self.reservation.as_ref().map(Reservation::for_pin).unwrap_or_default()
         };
         let earlier = if self.params.reports_change { self.context.target.find_pin(&root).await } else { Ok(None) };
-        // A wrapping folder has no name, so it gets that of its only entry.
-        let wraps_one_entry = self.params.shape.wrap_with_directory && self.names.len() == 1;
-        let only_name = if wraps_one_entry { self.names.values().next() } else { None };
         let failed_peers: Vec<PeerId> = failed.iter().map(|(peer, _)| *peer).collect();
         let request = PinRequest {
             options,
@@ -466,12 +493,17 @@ impl Upload {
         let request_of = |cid: Cid| PinRequest {
             cid,
             upload: Some(types::Upload {
-                file_name: self.names.get(&cid).or(only_name).cloned().unwrap_or_default(),
+                file_name: self.file_name(&cid),
                 has_more_roots: cid != root,
                 ..upload.clone()
             }),
             saved: self.params.saved.get(&cid).cloned().map(Box::new),
             is_undo: self.params.merges,
+            default_privacy: privacy
+                .get(&cid)
+                .copied()
+                .filter(|_| self.params.pin.privacy.is_none())
+                .unwrap_or_default(),
             ..request.clone()
         };
 

@@ -6,6 +6,7 @@ use ipfs_unixfs::{Block, Profile};
 use pinfold_common::ids::peers_from_bytes;
 use pinfold_common::model::names::{current, holder};
 use pinfold_common::model::pin::PinOptions;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::Consistency;
 use pinfold_proto::types::{Kept, Name};
@@ -32,6 +33,7 @@ pub async fn params(cluster: &Cluster, name: &Name) -> Result<AddParams> {
         name: name.name.clone(),
         replication_factor_min: name.replication_factor_min,
         replication_factor_max: name.replication_factor_max,
+        privacy: name.private.then_some(Privacy::Private),
         ..PinOptions::default()
     };
     Ok(AddParams {

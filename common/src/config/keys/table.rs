@@ -139,6 +139,8 @@ pub const KEYS: &[Key] = keys! {
     "cluster.pin_only_on_untrusted_peers", Bool, "false", Ignored;
     /// Do not replace the copies of failed peers.
     "cluster.disable_repinning", Bool, "false", Shown;
+    /// New content and new names are private, unless the request or its user's setting says otherwise.
+    "cluster.private_by_default", Bool, "false", Hidden;
     /// Whether this peer is a witness, which votes but stores no content. `ctl join --witness` sets this key, and you
     /// cannot change it later.
     "cluster.witness", Bool, "false", Hidden;
@@ -450,7 +452,7 @@ pub const KEYS: &[Key] = keys! {
     /// Number of blocks of a pin that are fetched over HTTP at the same time.
     "ipfs.embedded.fetch_parallel", Uint, "24", Hidden;
     /// `off` uses no libp2p. `fetch` gets content from the IPFS network, but serves only the nodes of this cluster.
-    /// `public` also serves and announces the pins of all users, which cannot be undone. `ctl init` and `ctl up` choose
+    /// `public` also serves and announces the public pins of all users, which cannot be undone. `ctl init` and `ctl up` choose
     /// `fetch`.
     "ipfs.embedded.network", Text, "\"off\"", Shown;
     /// TCP addresses on which the node accepts other IPFS nodes.

@@ -26,6 +26,8 @@ pub struct OwnerOptionsJson {
     chosen_peers: Vec<String>,
     objects: u64,
     needs_own_successor: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    private: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -85,6 +87,7 @@ impl OwnerOptionsJson {
             chosen_peers: ids::peers_from_bytes(&entry.chosen_peers)?.iter().map(ToString::to_string).collect(),
             objects: entry.objects,
             needs_own_successor: entry.needs_own_successor,
+            private: entry.private,
         })
     }
 
@@ -111,6 +114,7 @@ impl OwnerOptionsJson {
             chosen_peers: chosen_peers.map_err(|error| error.context("owner_options: chosen_peers"))?,
             objects: self.objects,
             needs_own_successor: self.needs_own_successor,
+            private: self.private,
         })
     }
 }

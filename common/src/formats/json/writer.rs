@@ -10,6 +10,7 @@ use super::append_go_json;
 use super::owner_options::OwnerOptionsJson;
 use crate::ids::{cid_from_bytes, peer_from_bytes};
 use crate::model::pin::{PinMode, PinType};
+use crate::model::privacy::has_private_request;
 use crate::model::status::{TrackerStatus, reason_name};
 use crate::time::Timestamp;
 use crate::{Error, Result};
@@ -93,6 +94,10 @@ impl PinWriter {
     fn write(&mut self, into: &mut Vec<u8>, pin: &types::Pin, source: PinSource<'_>) -> Result<()> {
         let none = types::PinOptions::default();
         let options = pin.options.as_ref().unwrap_or(&none);
+        let is_wrapped = source == PinSource::Export && has_private_request(pin);
+        if is_wrapped {
+            into.extend_from_slice(b"{\"private_pin\":");
+        }
         into.extend_from_slice(b"{\"replication_factor_min\":");
         append_number(into, i64::from(options.replication_factor_min));
         into.extend_from_slice(b",\"replication_factor_max\":");
@@ -160,6 +165,9 @@ impl PinWriter {
             into.extend_from_slice(b",\"file_name\":");
             append_text(into, &pin.file_name);
         }
+        if options.private() {
+            into.extend_from_slice(b",\"private\":true");
+        }
         if !pin.owners.is_empty() {
             into.extend_from_slice(b",\"owners\":");
             append_list(into, &pin.owners, |into, owner| {
@@ -176,6 +184,12 @@ impl PinWriter {
         }
         if source == PinSource::Export && pin.stored {
             into.extend_from_slice(b",\"stored\":true");
+        }
+        if source == PinSource::Export && pin.asks_network {
+            into.extend_from_slice(b",\"asks_network\":true");
+        }
+        if is_wrapped {
+            into.push(b'}');
         }
         into.extend_from_slice(b"}\n");
         Ok(())
@@ -427,6 +441,7 @@ mod tests {
                 expire_at_seconds: 1_900_000_000,
                 pin_update: plain.cid.clone(),
                 origins: vec![format!("/ip4/1.2.3.4/tcp/1/p2p/{}", peers[0]).parse::<Multiaddr>().unwrap().to_vec()],
+                private: None,
             }),
             allocations: peers.iter().map(|peer| peer.to_bytes()).collect(),
             leaving: vec![peers[1].to_bytes()],

@@ -115,6 +115,7 @@ pub fn configuration(name: &str, settings: &PublishSettings) -> ConfigureName {
         ttl_seconds: settings.ttl_seconds,
         add_domains: settings.add_domains.clone(),
         site: settings.site,
+        private: settings.private,
         ..ConfigureName::default()
     }
 }

@@ -17,9 +17,9 @@ pub fn link(name: &Name) -> Option<String> {
     Some(format!("/ipns/{}", peer_id_base36(&peer_from_bytes(&name.id).ok()?)))
 }
 
-/// The URL of a name at a gateway. `None` if the gateway is reached by an IP address, which has no subdomains.
+/// The URL of a name at a gateway. `None` if it is private, or if the gateway is reached by an IP address, which has no subdomains.
 pub fn url(name: &Name, gateway: &str) -> Option<String> {
-    let (scheme, authority) = gateway.split_once("://")?;
+    let (scheme, authority) = gateway.split_once("://").filter(|_| !name.private)?;
     let (host, port) = authority.rfind(':').map_or((authority, ""), |at| authority.split_at(at));
     match (host, name.domains.first(), link(name)) {
         ("localhost", ..) => Some(format!("{scheme}://{}.localhost{port}/", name.name)),
@@ -173,6 +173,6 @@ pub fn to_json(name: &Name) -> Value {
         "has_key": name.has_key, "sequence": name.sequence, "ttl": name.ttl_seconds, "following": following,
         "filters": name.sharing.as_ref().map(|sharing| &sharing.filters), "mirror": mirror, "site": name.site,
         "previews": name.previews.iter().map(version).collect::<Vec<_>>(), "warnings": name.warnings,
-        "share_problem": share_problem(name),
+        "share_problem": share_problem(name), "private": name.private,
     })
 }

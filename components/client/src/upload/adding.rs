@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::api;
 
@@ -73,6 +74,12 @@ impl Upload {
         self
     }
 
+    /// Makes the content private or public, in place of what it would inherit.
+    pub fn with_privacy(mut self, privacy: Privacy) -> Upload {
+        self.options.pin.get_or_insert_default().private = Some(privacy.is_private());
+        self
+    }
+
     pub fn with_progress(self, progress: Arc<dyn Progress>) -> Upload {
         Upload { progress, ..self }
     }
@@ -99,6 +106,9 @@ impl Upload {
         mut show: impl FnMut(&[api::Added]) -> Outcome + Send,
     ) -> Outcome<Added> {
         let Upload { content, options, total_bytes, progress, is_built_by_peer } = self;
+        if !options.only_hash && options.pin.as_ref().is_some_and(api::RootPinOptions::private) {
+            client.require_privacy().await?;
+        }
         let as_blocks = if is_built_by_peer {
             None
         } else {

@@ -73,6 +73,9 @@ impl Publication {
 
     /// `client` is replaced if its connection fails.
     pub async fn run(self, client: &mut Client, progress: Arc<dyn Progress>) -> Outcome<(Name, Summary)> {
+        if self.publish.settings.as_ref().is_some_and(|settings| settings.private()) {
+            client.require_privacy().await?;
+        }
         let mut published = self.send(client, self.total_bytes, progress.clone()).await;
         // The peers were chosen for the size of the previous run. Others may have room for the present one.
         if matches!(&published, Err(Failure::Api(error)) if error.code == Code::StorageFull) {

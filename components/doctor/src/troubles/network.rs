@@ -42,7 +42,9 @@ fn publicity(name: &str, network: &NetworkState) -> Option<Finding> {
     Some(Finding::new(
         Severity::Advice,
         "public-cluster",
-        format!("The cluster is public: {name} serves and announces the pins of all users on {audience}.{reach}"),
+        format!(
+            "The cluster is public: {name} serves and announces the public pins of all users on {audience}.{reach}"
+        ),
         "Others can keep whatever they have fetched, even after its pin is removed.",
         "Nothing, if you want this. Otherwise, set ipfs.embedded.network to fetch, and restart the peer.",
     ))

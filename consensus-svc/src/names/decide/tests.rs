@@ -23,7 +23,13 @@ struct World {
 impl World {
     fn change(&mut self, change: Change) -> Result<Name> {
         let (new_key, now) = (names::key::generate().unwrap(), Timestamp::from_seconds(NOW.seconds + self.elapsed));
-        let context = Context { names: &self.names, requester: self.user.as_ref(), now, new_key: &new_key };
+        let context = Context {
+            names: &self.names,
+            requester: self.user.as_ref(),
+            now,
+            new_key: &new_key,
+            default_privacy: Default::default(),
+        };
         decide(&change, &context).map(|name| self.store(name))
     }
 
@@ -207,6 +213,29 @@ fn a_rehearsal_lets_a_deployment_pass_that_may_be_a_repetition() {
         world.change(Change::Publish(request)).is_ok()
     };
     assert_eq!([cid(3), cid(2), cid(1), Vec::new()].map(&mut passes), [true, true, false, false]);
+}
+
+#[test]
+fn a_name_becomes_private_at_once_but_public_only_with_its_version() {
+    let stating = |number, private| {
+        let settings = Some(PublishSettings { private: Some(private), ..PublishSettings::default() });
+        PublishName { settings, ..deployment(number) }
+    };
+    let mut world = World::default();
+    world.publish(1, None).unwrap();
+    world.complete();
+    assert!(world.change(Change::Publish(PublishName { preview: true, ..stating(2, true) })).is_err());
+    assert!(world.change(Change::Publish(stating(2, true))).unwrap().private);
+    world.complete();
+
+    assert!(world.change(Change::Publish(PublishName { preview: true, ..stating(3, false) })).is_err());
+    assert!(world.change(Change::Publish(stating(3, false))).unwrap().private);
+    let stay_private = ConfigureName { name: "blog".to_owned(), private: Some(true), ..ConfigureName::default() };
+    world.change(Change::Configure(stay_private)).unwrap();
+    assert!(world.complete().private);
+
+    assert!(world.change(Change::Publish(stating(4, false))).unwrap().private);
+    assert!(!world.complete().private);
 }
 
 #[test]

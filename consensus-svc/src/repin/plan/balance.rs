@@ -119,7 +119,7 @@ impl Loads {
             .iter()
             .filter_map(|(subject, tally)| match subject {
                 Subject::Copies(copies) if tally.pins > 0 => Some((*copies as usize, weigh(*tally))),
-                Subject::Copies(_) | Subject::All | Subject::User(_) | Subject::Peer(_) => None,
+                Subject::Copies(_) | Subject::All | Subject::User(_) | Subject::Peer(_) | Subject::Private => None,
             })
             .collect();
 

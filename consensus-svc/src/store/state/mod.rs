@@ -64,6 +64,7 @@ use super::record::{LogId, Membership, Record};
 use super::sqlite::{self, BatchStatement, Purpose};
 use crate::pinset::census::Census;
 use crate::pinset::names::Names;
+use crate::pinset::privacy;
 use crate::pinset::reservations::Reservations;
 use crate::pinset::tally::Tallies;
 use crate::pinset::unpinned::Sums;
@@ -108,6 +109,8 @@ pub struct Facts {
     pub accounts: Arc<types::Accounts>,
     pub names: Arc<Names>,
     pub reservations: Arc<Reservations>,
+    /// Whether there are private requests or names.
+    pub has_private: bool,
 }
 
 impl Facts {
@@ -117,8 +120,9 @@ impl Facts {
         self.peers.node(node_id).is_some()
     }
 
-    fn of(view: &View) -> Facts {
+    fn of(view: &View, tallies: &Tallies) -> Facts {
         Facts {
+            has_private: privacy::exists(view, tallies),
             cluster_id: view.cluster_id.clone(),
             lineage: view.lineage,
             peers: view.peers.clone(),
@@ -314,6 +318,7 @@ impl State {
         }
         let applied = meta.applied.map_or(0, |id| id.index);
         let (queue, ops) = mpsc::channel(MAX_QUEUED_OPS);
+        let facts = Facts::of(&view, &tallies);
         let shared = Arc::new(Shared {
             folder: folder.to_owned(),
             generation: RwLock::new(Arc::new(Generation::open(&path))),
@@ -325,7 +330,7 @@ impl State {
             applied: watch::Sender::new(applied),
 
             waiters: watch::Sender::new(0),
-            facts: watch::Sender::new(Arc::new(Facts::of(&view))),
+            facts: watch::Sender::new(Arc::new(facts)),
             recent: RecentChanges::starting_at(applied),
             failure,
             activity: Activity::default(),

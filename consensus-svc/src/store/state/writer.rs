@@ -18,6 +18,7 @@ use super::rows::{self, Allocation, ExistingRow, Mode, PinRow, Rows};
 use super::tallies::Recount;
 use super::{Facts, Generation, Meta, Shared, files, objects, read, unpinned};
 use crate::pinset::census::Census;
+use crate::pinset::privacy;
 use crate::pinset::tally::Tallies;
 use crate::pinset::{self, Dirty, Halt, Outcome, View};
 use crate::store::checkpointer::{Checkpointer, STATE_WAL_BYTES};
@@ -369,7 +370,9 @@ impl Writer {
     fn publish(&self, dirty: Dirty) {
         let applied = self.meta.applied.map_or(0, |id| id.index);
         let facts = self.shared.facts.borrow().clone();
-        let has_facts = !dirty.peers.is_empty()
+        let tallies = self.shared.tallies.lock().clone();
+        let has_facts = facts.has_private != privacy::exists(&self.view, &tallies)
+            || !dirty.peers.is_empty()
             || !dirty.settings.is_empty()
             || dirty.accounts
             || !dirty.names.is_empty()
@@ -378,7 +381,7 @@ impl Writer {
             || facts.lineage != self.view.lineage
             || facts.peers.index != self.view.peers.index;
         if has_facts {
-            self.shared.facts.send_replace(Arc::new(Facts::of(&self.view)));
+            self.shared.facts.send_replace(Arc::new(Facts::of(&self.view, &tallies)));
         }
         *self.shared.unpinned_sums.lock() = self.view.unpinned_sums.clone();
         *self.shared.meta.lock() = self.meta.clone();
@@ -431,7 +434,8 @@ impl Writer {
         *shared.meta.lock() = meta.clone();
         shared.pin_count.store(view.pin_count, Ordering::Release);
         shared.recent.restart(applied);
-        shared.facts.send_replace(Arc::new(Facts::of(&view)));
+        let tallies = shared.tallies.lock().clone();
+        shared.facts.send_replace(Arc::new(Facts::of(&view, &tallies)));
         shared.applied.send_replace(applied);
         shared.unverified.send_replace(!is_verified);
         Ok(Writer { rows, view, meta, path, shared })

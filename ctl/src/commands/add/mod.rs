@@ -8,6 +8,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget};
 use ipfs_unixfs::Profile;
 use pinfold_client::upload::{Added, Input, Summary, Upload};
 use pinfold_common::formats::json::AddedJson;
+use pinfold_common::model::privacy;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::{Cid, ids};
 use pinfold_proto::api;
@@ -43,10 +44,22 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Add) -> Outcome
         let peer = Members::for_messages(client).await.label(&ids::peer_from_bytes(&failed.peer)?);
         output::note(format_args!("warning: {peer} did not store the blocks ({}); {consequence}", failed.error));
     }
+    let is_private =
+        done.request.as_ref().map_or_else(|| done.pin.as_ref().is_some_and(privacy::is_private), |own| own.private);
+    if !arguments.only_hash {
+        let was_public = done.earlier_request.as_ref().is_some_and(|earlier| !earlier.private);
+        arguments.options.privacy.report_on_pin(client, &root, is_private, was_public).await?;
+    }
+
     if arguments.quieter {
         return output::print(&format!("{root}\n"));
     }
-    if encoding == Encoding::Text && !arguments.quiet && !arguments.only_hash {
+    if encoding == Encoding::Text
+        && !arguments.quiet
+        && !arguments.only_hash
+        && !is_private
+        && !arguments.options.privacy.private
+    {
         gateway::show_url(client, &root).await;
     }
     Ok(())
@@ -165,6 +178,7 @@ async fn add_options(client: &Client, arguments: &Add) -> Outcome<api::AddOption
         expire_at_seconds: given.expire_in.map(|_| options.expire_at_seconds),
         origins: options.origins,
         clear_origins: given.origins.is_some(),
+        private: options.private,
     };
     Ok(api::AddOptions {
         pin: Some(pin),

@@ -42,7 +42,8 @@ fn messages<T: Send + 'static>(what: &'static str, replies: tonic::Streaming<T>)
 impl BackedUpCluster for Api<'_> {
     async fn export(&self) -> Result<BoxStream<'static, Result<api::ExportReply>>> {
         const WHAT: &str = "export the pinset";
-        let request = api::ExportRequest { consistent: true, accounts: true, name_keys: self.name_keys };
+        let request =
+            api::ExportRequest { consistent: true, accounts: true, name_keys: self.name_keys, keeps_privacy: true };
         Ok(messages(WHAT, call(WHAT, EXPORT_DEADLINE, self.client.state().export(request)).await?))
     }
 

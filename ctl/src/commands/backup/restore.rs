@@ -11,6 +11,8 @@ use pinfold_backup::{Content, Gaps, Reader, Snapshot};
 use pinfold_common::formats::export::Entry;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::Pin;
+use pinfold_common::model::pin::Privacy;
+use pinfold_common::model::privacy;
 use pinfold_common::model::requests::{Requests, is_direct};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
@@ -94,6 +96,7 @@ pub async fn run(
     let mut unknown = cids.clone();
     let mut total = 0u64;
     let mut most_copies = 0;
+    let mut has_private = !is_chosen && snapshot.names.names.iter().any(|name| name.private);
     let mut requested = BTreeSet::new();
     let mut owners = BTreeSet::new();
     for entry in snapshot.entries().map_err(failed)? {
@@ -102,6 +105,8 @@ pub async fn run(
                 unknown.remove(&pin.cid);
                 if is_wanted(&pin) {
                     total = total.saturating_add(pin.size_bytes);
+                    has_private |= pin.options.privacy == Some(Privacy::Private)
+                        || pin.owner_options.iter().any(|own| own.private);
                     most_copies = most_copies.max(pin.options.replication_factor_min);
                     owners.extend(pin.owners.iter().map(|owner| payer(owner).to_owned()));
                 }
@@ -125,6 +130,9 @@ pub async fn run(
         ));
     }
 
+    if has_private {
+        client.require_privacy().await?;
+    }
     users::check_give_back(&snapshot.accounts, &owners, give_back)?;
     users::check_handover(client, &snapshot.accounts, &owners, add_users.as_deref(), give_back).await?;
     if !snapshot.knows_its_gaps() {
@@ -351,6 +359,9 @@ impl Restore {
             if pins > 0 {
                 output::note(format_args!("skipped {}, because {why}", count(pins, "pin")));
             }
+        }
+        if self.pins > 0 {
+            output::note(privacy::AS_IN_BACKUP);
         }
         if !self.existing.is_empty() {
             output::note(format_args!(

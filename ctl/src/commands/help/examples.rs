@@ -26,6 +26,7 @@ const EXAMPLES: &[&str] = &[
     "ctl doctor",
     "ctl export <cid> --output photos.car",
     "ctl get <cid> --output photos",
+    "ctl link photos/2026 --expire-in 7d",
     "ctl health --without second,third",
     "ctl health alerts --test",
     "ctl health graph --file cluster.dot",

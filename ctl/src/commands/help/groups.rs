@@ -11,7 +11,7 @@ const DAILY: [&str; 7] = ["add", "get", "ls", "pin", "status", "publish", "healt
 
 /// All other commands, by topic.
 const GROUPS: [(&str, &[&str]); 8] = [
-    ("Content", &["cat", "diff", "export", "import", "watch"]),
+    ("Content", &["cat", "diff", "export", "import", "link", "watch"]),
     ("Names and lists", &["name", "share", "mirror"]),
     ("Set-up", &["up", "init", "join", "rejoin", "daemon", "install", "config", "migrate"]),
     ("Peers and access", &["peers", "id", "version", "user", "token", "secret"]),

@@ -14,6 +14,7 @@ use pinfold_proto::types::configure_name::Existence;
 
 use self::settings::Settings;
 use self::waiting::Waiting;
+
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, count};
@@ -103,8 +104,13 @@ pub async fn run(client: &Client, encoding: Encoding, command: NameCommand) -> O
                 remove_previews,
                 ..settings.request(&name)
             };
+            settings.privacy.check(client).await?;
+            let before = settings.privacy.name_now(client, &name).await;
             let name = client.names().configure(request).await?.into_inner();
             show::warn(&name.warnings);
+            if settings.privacy.stated().is_some() {
+                settings.privacy.report_on_name(client, &name, &before).await?;
+            }
             show::describe(encoding, &name)
         }
         NameCommand::Rm { name, force } => remove(client, name, force).await,

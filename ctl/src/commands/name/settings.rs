@@ -4,6 +4,7 @@ use pinfold_common::model::names::configuration;
 use pinfold_proto::types::{ConfigureName, PublishSettings};
 
 use crate::cli;
+use crate::commands::privacy::PrivacyFlags;
 
 #[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 pub struct Settings {
@@ -25,6 +26,8 @@ pub struct Settings {
     /// Also serve the name at this domain; repeatable, and only for administrators
     #[arg(long)]
     pub domain: Vec<String>,
+    #[command(flatten)]
+    pub privacy: PrivacyFlags,
 }
 
 impl Settings {
@@ -40,6 +43,7 @@ impl Settings {
             replication_factor_max: self.replication.or(self.replication_max),
             add_domains: self.domain.clone(),
             ttl_seconds: None,
+            private: self.privacy.stated(),
         }
     }
 }

@@ -26,11 +26,12 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
             (false, Some(pending)) => format!("version {} is pending", pending.number).into(),
             (false, None) => other_names(name).into(),
         };
+        let kind = if name.private { format!("{}, private", text::kind(name)) } else { text::kind(name).to_owned() };
         let number = current.number.to_string();
         let changed = text::ago(current.time, Timestamp::now());
         table.add(vec![
             (&name.name).into(),
-            text::kind(name).into(),
+            kind.into(),
             number.into(),
             text::cid(&current.cid).into(),
             changed.into(),
@@ -106,7 +107,9 @@ pub fn describe(encoding: Encoding, name: &Name) -> Outcome {
         if name.owner.is_empty() { String::new() } else { format!(" belongs to {}, and", user_name(&name.owner)) };
 
     let mut lines = vec![format!("{}{owner} keeps up to {}{each}.", name.name, count(name.keep, "version"))];
-    if let Some(link) = text::link(name) {
+    if name.private {
+        lines.push("It is private: reading needs a login, or a link from `ctl link`.".to_owned());
+    } else if let Some(link) = text::link(name) {
         lines.push(format!("IPNS name: {link}"));
     }
     if name.site {

@@ -14,6 +14,7 @@ use crate::commands::add;
 use crate::commands::add::arguments::{Add, Files, Shape};
 use crate::commands::pin::options::Expiry;
 use crate::commands::pin::options::PinOptions;
+use crate::commands::privacy::PrivacyFlags;
 use crate::commands::wait::Wait;
 use crate::commands::wait::{self, Target};
 use crate::output;
@@ -94,6 +95,7 @@ pub fn arguments(given: &Given) -> Outcome<Add> {
         },
         replication: None,
         options: PinOptions {
+            privacy: PrivacyFlags::default(),
             replication_min: Some(given.integer("replication-min").unwrap_or(0)),
             replication_max: Some(given.integer("replication-max").unwrap_or(0)),
             allocations: allocations.map(PeerArg::Id).collect(),

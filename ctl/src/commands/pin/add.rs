@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use pinfold_common::content_address::Content;
 use pinfold_common::formats::json::{PinSource, mode_from_name};
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::{Pin, PinMode};
+use pinfold_common::model::privacy::is_private;
 use pinfold_proto::{api, types};
 
 use super::bulk::{Bulk, Failures, Run};
@@ -62,8 +64,17 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinAdd) -> Outc
     let preferred = request.user_allocations.clone();
     let (content, caller) = super::own_target(client, &target).await?;
     let owner = arguments.owner.or(caller);
+    let privacy = arguments.options.privacy;
+    let earlier = match &content {
+        Content::Cid(cid) if privacy.private => find(client, cid).await?,
+        Content::Cid(_) | Content::Path(_) => None,
+    };
     let item = submit(client, content, api::PinRequest { owner, ..request.clone() }).await?;
     super::notes::expiry_of(&request, &item);
+    if let Some(pin) = &item.pin {
+        let was_public = earlier.is_some_and(|earlier| !is_private(&earlier));
+        privacy.report_on_pin(client, &cid_from_bytes(&pin.cid)?, is_private(pin), was_public).await?;
+    }
     if let Some(pin) = &item.pin
         && !pin.allocations.is_empty()
         && !output::is_original()

@@ -44,4 +44,10 @@ pub struct Conditions {
     /// List only pins of at most this size
     #[arg(long, value_parser = cli::size, value_name = "SIZE")]
     pub max_size: Option<u64>,
+    /// List only private pins
+    #[arg(long, conflicts_with = "public")]
+    pub private: bool,
+    /// List only public pins
+    #[arg(long)]
+    pub public: bool,
 }

@@ -35,6 +35,7 @@ pub struct PinFollow {
 
 pub async fn run(client: &Client, encoding: Encoding, arguments: PinFollow) -> Outcome {
     let path = parse_followed(&arguments.path).map_err(|error| Failure::local("reading the name", error))?;
+    arguments.settings.privacy.check(client).await?;
     let label = arguments.name.unwrap_or_else(|| name_for(&path));
     let existing = client.names().get(NameRequest { name: label.clone() }).await.ok();
     let old = existing.and_then(|name| name.into_inner().following).unwrap_or_default();

@@ -3,6 +3,7 @@
 use pinfold_common::formats::json::PinSource;
 use pinfold_common::model::pin::PinType;
 use pinfold_common::model::pin_filter::selects;
+use pinfold_common::model::privacy::is_private;
 use pinfold_common::model::status::Filter;
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::{api, types};
@@ -102,7 +103,9 @@ async fn search(
         let reply = client.pins().search(request.clone()).await?.into_inner();
         let pins = reply.pins.into_iter().filter_map(|found| found.pin);
         for pin in pins.filter(|pin| types.is_empty() || types.contains(&pin.r#type)) {
-            if selects(&filters.conditions, &pin) {
+            // A peer before 0.6.0 ignores that condition.
+            let has_privacy = request.private.is_none_or(|private| private == is_private(&pin));
+            if has_privacy && selects(&filters.conditions, &pin) {
                 list.add(pin)?;
             }
         }
@@ -136,5 +139,6 @@ fn request(conditions: Conditions, peer: Vec<u8>) -> Outcome<api::SearchRequest>
         min_size_bytes: conditions.min_size,
         max_size_bytes: conditions.max_size,
         order: Order::Newest.into(),
+        private: (conditions.private || conditions.public).then_some(conditions.private),
     })
 }

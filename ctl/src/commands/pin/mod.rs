@@ -26,6 +26,7 @@ use std::time::Duration;
 use pinfold_common::content_address::{Content, other_version, to_cid};
 use pinfold_common::formats::json::PinSource;
 use pinfold_common::model::pin::Pin;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::{api, types};
@@ -151,6 +152,7 @@ pub fn options(arguments: &PinOptions) -> Outcome<types::PinOptions> {
         shard_size_bytes: 0,
         metadata,
         pin_update: None,
+        privacy: arguments.privacy.stated().map(Privacy::of),
         expire_at: arguments.expire_in.map(expire_at).transpose()?.unwrap_or_default(),
         origins: origins(arguments.origins.as_deref().unwrap_or_default())?,
     };
@@ -158,7 +160,7 @@ pub fn options(arguments: &PinOptions) -> Outcome<types::PinOptions> {
 }
 
 /// Returns the time at which a pin expires. A pin with the default timestamp never expires.
-fn expire_at(expiry: Expiry) -> Outcome<Timestamp> {
+pub fn expire_at(expiry: Expiry) -> Outcome<Timestamp> {
     match expiry {
         Expiry::Never => Ok(Timestamp::default()),
         Expiry::At(time) => Ok(time),
@@ -223,7 +225,9 @@ pub fn parse_target(target: &str) -> Outcome<Content> {
 /// over the factors in `given`.
 async fn change(client: &Client, replication: Option<i32>, given: &PinOptions) -> Outcome<api::PinRequest> {
     let options = options(given)?;
+    given.privacy.check(client).await?;
     Ok(api::PinRequest {
+        private: options.private,
         replication_factor_min: replication.or(given.replication_min),
         replication_factor_max: replication.or(given.replication_max),
         name: given.name.clone(),

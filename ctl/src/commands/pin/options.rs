@@ -3,6 +3,7 @@
 use pinfold_common::time::{OfDay, Period, Timestamp, parse_time};
 
 use crate::cli;
+use crate::commands::privacy::PrivacyFlags;
 use crate::commands::wait::Wait;
 use crate::peer_names::PeerArg;
 
@@ -29,6 +30,8 @@ pub struct PinOptions {
     /// Metadata as key=value; repeatable
     #[arg(long, value_parser = cli::key_value, value_name = "KEY=VALUE")]
     pub metadata: Vec<(String, String)>,
+    #[command(flatten)]
+    pub privacy: PrivacyFlags,
 }
 
 /// When a pin expires.

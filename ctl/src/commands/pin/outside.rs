@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use pinfold_common::{Code, Error};
 use pinfold_proto::{api, types};
 use serde::Serialize;
 
@@ -31,6 +32,8 @@ impl Outside {
             Ok(reply) => Outside::from(reply.into_inner()),
             // Tenants may not ask.
             Err(status) if status.code() == tonic::Code::PermissionDenied => Outside::default(),
+            // Routers must not learn of private content.
+            Err(status) if Error::from(status.clone()).code == Code::Rejected => Outside::default(),
             Err(status) => {
                 output::note(format_args!(
                     "cannot find out whether other IPFS nodes provide the content: {}",

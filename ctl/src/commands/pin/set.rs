@@ -8,6 +8,7 @@ use super::change;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::options::PinOptions;
+use crate::output;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinSet {
@@ -36,6 +37,9 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinSet) -> Outc
         return Err(Failure::local("changing pins", "specify at least one option to change, such as --replication 3"));
     }
     super::notes::expiry("the pins", change.expire_at_seconds.unwrap_or(0));
+    if arguments.options.privacy.private && !arguments.dry_run {
+        output::note("Whoever has fetched a pin while it was public keeps that copy, and may pass it on.");
+    }
     let selection = Selection::new(client, &arguments.filter).await?;
     let run = Run::of(arguments.dry_run);
     let mut bulk = Bulk::new(client, encoding, run, "changed");

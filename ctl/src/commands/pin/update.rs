@@ -4,11 +4,13 @@ use pinfold_common::content_address::Content;
 use pinfold_common::formats::json::PinSource;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::Pin;
+use pinfold_common::model::privacy::is_private;
 
 use pinfold_proto::api;
 
 use super::add::submit;
 use super::{expire_at, parse_target, print_result};
+use crate::commands::privacy::PrivacyFlags;
 
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
@@ -54,6 +56,9 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinUpdate) -> O
     super::notes::expiry_of(&request, &item);
     if let Some(copies) = arguments.replication {
         item = set_copies(client, &item, copies, existing.owner).await?;
+    }
+    if let Some(pin) = &item.pin {
+        PrivacyFlags::default().report_on_pin(client, &cid_from_bytes(&pin.cid)?, is_private(pin), false).await?;
     }
     let source = PinSource::Submitted { user_allocations: &[] };
     let target = |pin: &Pin| Target::Pinned { minimum: pin.options.replication_factor_min };

@@ -5,6 +5,7 @@ mod removal;
 use pinfold_common::machine::confirmation::Confirm;
 use pinfold_common::security::password;
 use pinfold_common::time::Timestamp;
+use pinfold_proto::types::DefaultPrivacy;
 use pinfold_proto::types::Role;
 use pinfold_proto::{api, types};
 use serde_json::json;
@@ -37,6 +38,24 @@ impl From<RoleName> for Role {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum DefaultPrivacyName {
+    Private,
+    Public,
+    /// As the setting `cluster.private_by_default` says
+    Cluster,
+}
+
+impl From<DefaultPrivacyName> for DefaultPrivacy {
+    fn from(name: DefaultPrivacyName) -> DefaultPrivacy {
+        match name {
+            DefaultPrivacyName::Private => DefaultPrivacy::Private,
+            DefaultPrivacyName::Public => DefaultPrivacy::Public,
+            DefaultPrivacyName::Cluster => DefaultPrivacy::OfCluster,
+        }
+    }
+}
+
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum User {
     /// Add a user. The command asks for the password, or reads it from standard input if that is not a terminal
@@ -46,7 +65,7 @@ pub enum User {
         /// Name of the user
         name: String,
     },
-    /// Change the role or the limits of a user, or suspend the user. No pin is removed
+    /// Change the role, the limits or the default privacy of a user, or suspend the user. No pin is removed
     Set(UserSet),
     /// List all users
     Ls,
@@ -98,6 +117,9 @@ pub struct UserSet {
     /// End a suspension
     #[arg(long, group = "changes", conflicts_with = "suspend")]
     pub resume: bool,
+    /// What the user's new content is if a request does not say so
+    #[arg(long, group = "changes")]
+    pub default_privacy: Option<DefaultPrivacyName>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,11 +130,18 @@ fn limit<E>(text: &str, parse: impl Fn(&str) -> Result<u64, E>) -> Result<Limit,
 }
 
 pub async fn set(client: &Client, arguments: UserSet) -> Outcome {
-    let UserSet { name, quota, max_pins, role, suspend, resume } = arguments;
-    if role.is_some() || suspend || resume {
+    let UserSet { name, quota, max_pins, role, suspend, resume, default_privacy } = arguments;
+    if default_privacy == Some(DefaultPrivacyName::Private) {
+        client.require_privacy().await?;
+    }
+    if role.is_some() || suspend || resume || default_privacy.is_some() {
+        let default_privacy = default_privacy.map(|name| DefaultPrivacy::from(name).into());
         let role = role.map_or(Role::Unspecified, Into::into).into();
         let suspended = (suspend || resume).then_some(suspend);
-        client.accounts().set_access(types::AccessChange { name: name.clone(), role, suspended }).await?;
+        client
+            .accounts()
+            .set_access(types::AccessChange { name: name.clone(), role, suspended, default_privacy })
+            .await?;
     }
     if quota.is_none() && max_pins.is_none() {
         return Ok(());
@@ -168,7 +197,16 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
         if user.suspended {
             limits += " | suspended";
         }
-        let access = if user.suspended { format!("{role}, suspended") } else { role.to_owned() };
+        let mut access = if user.suspended { format!("{role}, suspended") } else { role.to_owned() };
+        let default_privacy = match user.default_privacy() {
+            DefaultPrivacy::OfCluster => None,
+            DefaultPrivacy::Public => Some("public"),
+            DefaultPrivacy::Private => Some("private"),
+        };
+        if let Some(privacy) = default_privacy {
+            limits += &format!(" | {privacy} by default");
+            access += &format!(", {privacy} by default");
+        }
         let cell = |limit: &Option<String>| limit.as_deref().unwrap_or("none").into();
         let cells = || Ok(vec![(&user.name).into(), access.into(), created.into(), cell(&quota), cell(&max_pins)]);
         list.add(cells, || match encoding {
@@ -179,6 +217,7 @@ pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
                 "quota": user.quota_bytes,
                 "max_pins": user.max_pins,
                 "suspended": user.suspended,
+                "default_privacy": default_privacy,
             })),
             Encoding::Text => output::print(&format!("{} | {role} | created {created}{limits}\n", user.name)),
         })?;

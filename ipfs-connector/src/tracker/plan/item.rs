@@ -2,7 +2,9 @@
 
 use ipfs_unixfs::is_leaf;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::pin::Exposure;
 use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::privacy;
 use pinfold_common::model::requests::{is_direct, keeps_root};
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::ids::{CidBytes, PeerBytes};
@@ -114,6 +116,15 @@ impl Item {
         self.mode == PinMode::Direct
             && self.assignment == Assignment::Local
             && types::Pin::decode(self.pin.as_slice()).is_ok_and(|pin| !is_direct(pin.max_depth))
+    }
+
+    pub fn exposure(&self) -> Exposure {
+        types::Pin::decode(self.pin.as_slice()).map_or(Exposure::Nothing, |pin| privacy::exposure(&pin))
+    }
+
+    /// The mode in which strangers get the pin. `None` if it is private.
+    pub fn public_mode(&self) -> Option<PinMode> {
+        self.exposure().public_mode(self.mode)
     }
 
     /// Whether the content is a single block, which needs no long transfer.

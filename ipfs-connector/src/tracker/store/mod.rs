@@ -7,6 +7,7 @@
 //! this peer never unpins the CIDs of restored rows. See `docs/reference/storage.md`.
 
 mod empty_classes;
+mod exposures;
 mod numbers;
 mod rows;
 mod schema;
@@ -18,9 +19,11 @@ mod tests;
 
 use std::collections::HashMap;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+pub use exposures::DueExposure;
 use parking_lot::Mutex;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_common::shutdown::Shutdown;
@@ -31,6 +34,7 @@ use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Reason;
 use sqlx::SqlitePool;
 pub use status_changes::StatusChanges;
+use tokio::sync::Notify;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -201,6 +205,10 @@ enum Command {
         why: String,
         reply: Reply<Option<i64>>,
     },
+    ForgetExposures {
+        ids: Vec<i64>,
+        reply: Reply<()>,
+    },
     /// Records the peer ID of the IPFS node whose pins the table describes.
     SetNode {
         node: Vec<u8>,
@@ -240,6 +248,9 @@ struct Shared {
     empty_classes: EmptyClasses,
     /// Exists only if somebody follows it.
     row_changes: OnceLock<StatusChanges>,
+    new_exposures: Notify,
+    /// Whether a row that existed has changed its exposure since the start.
+    has_changed_exposure: AtomicBool,
 }
 
 /// Number of rows per status. Counted when the database is opened, then updated by the writer.
@@ -277,6 +288,8 @@ impl Store {
             counts: opened.counts,
             status_changes: StatusChanges::default(),
             row_changes: OnceLock::new(),
+            new_exposures: Notify::new(),
+            has_changed_exposure: AtomicBool::new(false),
         });
         let statements = Arc::new(Statements::new());
         let (commands, queue) = mpsc::channel(COMMAND_QUEUE);

@@ -14,7 +14,7 @@ use super::{Counts, store_error};
 use crate::error::{ConnectorError, Result};
 
 const SCHEMA: Schema = Schema {
-    version: 5,
+    version: 6,
     version_query: IN_HEADER,
     tables: TABLES,
     steps: &[
@@ -22,6 +22,7 @@ const SCHEMA: Schema = Schema {
         Step { from: 2, statements: FROM_2 },
         Step { from: 3, statements: FROM_3_OR_4 },
         Step { from: 4, statements: FROM_3_OR_4 },
+        Step { from: 5, statements: FROM_5 },
     ],
 };
 /// Maximum time that a query waits for a free connection.
@@ -68,7 +69,8 @@ CREATE INDEX items_in_error ON items (cid)
     WHERE status & 4108 <> 0 OR (status & 2304 <> 0 AND error <> '' AND hold = 0);
 CREATE INDEX items_held ON items (hold, cid) WHERE hold > 0;
 CREATE TABLE meta (key TEXT PRIMARY KEY, value BLOB NOT NULL) STRICT, WITHOUT ROWID;
-PRAGMA user_version = 5;
+CREATE TABLE exposures (id INTEGER PRIMARY KEY AUTOINCREMENT, cid BLOB NOT NULL UNIQUE, exposure INTEGER NOT NULL) STRICT;
+PRAGMA user_version = 6;
 ";
 
 /// Migration from version 1: stores the progress of attempts, and sorts the unpin operations on hold by CID.
@@ -94,6 +96,11 @@ DROP INDEX items_in_error;
 CREATE INDEX items_in_error ON items (cid)
     WHERE status & 4108 <> 0 OR (status & 2304 <> 0 AND error <> '' AND hold = 0);
 PRAGMA user_version = 5;
+";
+
+const FROM_5: &str = "
+CREATE TABLE exposures (id INTEGER PRIMARY KEY AUTOINCREMENT, cid BLOB NOT NULL UNIQUE, exposure INTEGER NOT NULL) STRICT;
+PRAGMA user_version = 6;
 ";
 
 pub(super) const CURSOR_KEY: &str = "cursor";

@@ -325,7 +325,7 @@ async fn a_version_1_database_is_migrated() {
          ALTER TABLE items DROP COLUMN last_block; DROP INDEX items_held; \
          CREATE INDEX items_held ON items (hold) WHERE hold > 0; DROP INDEX items_in_error; \
          CREATE INDEX items_in_error ON items (cid) WHERE status IN (4, 8, 4096); UPDATE items SET lane = 0; \
-         PRAGMA user_version = 1;",
+         DROP TABLE exposures; PRAGMA user_version = 1;",
     )
     .execute(&mut old)
     .await

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::exposures;
 use super::rows::{self, Statements};
 use super::{
     Change, ChangeOrigin, Command, DISOWN_CHUNK, Policy, Reply, RowUpdate, SWEEP_CHUNK, Shared, SweepResult, now_ms,
@@ -55,6 +56,7 @@ struct Effects {
     changed_elsewhere: Vec<CidBytes>,
     /// Whether an update has changed rows whose CIDs are not in `changed`.
     changed_many: bool,
+    has_new_exposures: bool,
 }
 
 impl Effects {
@@ -161,6 +163,9 @@ impl Writer {
             true => self.shared.status_changes.forget(),
             false => self.shared.status_changes.record(effects.changed),
         }
+        if effects.has_new_exposures {
+            self.shared.new_exposures.notify_one();
+        }
         if let Some(cursor) = effects.cursor {
             let index = cursor.index;
             *self.shared.cursor.lock() = Some(cursor);
@@ -264,6 +269,11 @@ impl Writer {
                 pending.push(PendingReply::Disowned(reply, last));
                 result
             }
+            Batch::Single(Command::ForgetExposures { ids, reply }) => {
+                pending.push(PendingReply::Done(reply));
+                before?;
+                exposures::remove(&mut self.connection, &ids).await
+            }
             Batch::Single(Command::SetNode { node, reply }) => {
                 pending.push(PendingReply::Done(reply));
                 before?;
@@ -336,11 +346,29 @@ impl Writer {
             queued += i64::from(status == Some(TrackerStatus::PinQueued))
                 - i64::from(status_before == Some(TrackerStatus::PinQueued));
         }
+        self.record_exposures(&row_changes).await?;
         let changed_rows = self.write_rows(row_changes).await?;
         if let Some(cursor) = cursor {
             self.set_cursor(cursor).await?;
         }
         Ok(changed_rows)
+    }
+
+    async fn record_exposures(&mut self, rows: &[RowChange]) -> Result<()> {
+        let mut changes = Vec::new();
+        for RowChange { before, now, .. } in rows {
+            if let Some(now) = now
+                && let Some(exposure) = exposures::change_of(before.as_ref(), now)
+            {
+                changes.push((hex::encode(now.cid.as_slice()), exposure as u8));
+                self.shared.has_changed_exposure.fetch_or(before.is_some(), Ordering::Release);
+            }
+        }
+        if changes.is_empty() {
+            return Ok(());
+        }
+        self.effects.has_new_exposures = true;
+        exposures::add(&mut self.connection, &changes).await
     }
 
     /// Whether the queue has space for another pin. `added` is the number of pins that the current batch has queued.

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use pinfold_base::Privacy;
+
 use super::rows::{BlockRow, Parsed};
 use super::writing::Link;
-use super::{NODES_PER_BLOCK, Node, PURGED_AT, Release, Writing, for_list, from_json, list, to_json};
+use super::{NODES_PER_BLOCK, Node, PURGED_AT, Release, Writing, from_json, list, to_json};
 use crate::database::contradiction;
 use crate::running_clock::RunningClock;
 
@@ -48,15 +50,22 @@ impl Writing {
         from_json(&links)
     }
 
-    /// Adds links from parents, which are given by their IDs. Returns the IDs of the children.
+    /// Adds links from nodes, which are given by their IDs. Returns the IDs of the children.
     pub async fn link(&mut self, links: &[(i64, &Node)]) -> sqlx::Result<Vec<i64>> {
+        // These links count as private while their parents are.
+        self.link_holders(links, Privacy::Public).await
+    }
+
+    /// The same for pins and holds, which are given by their negated IDs. Links that exist keep their privacy.
+    pub async fn link_holders(&mut self, links: &[(i64, &Node)], privacy: Privacy) -> sqlx::Result<Vec<i64>> {
         let children = self.node_ids(&Vec::from_iter(links.iter().map(|(_, child)| *child))).await?;
-        self.add_links(links.iter().zip(&children).map(|((parent, _), child)| (*parent, *child)).collect()).await?;
+        self.add_links(links.iter().zip(&children).map(|((parent, _), child)| (*parent, *child)).collect(), privacy)
+            .await?;
         Ok(children)
     }
 
     /// Both ends must have been read.
-    async fn add_links(&mut self, mut links: BTreeSet<Link>) -> sqlx::Result<()> {
+    async fn add_links(&mut self, mut links: BTreeSet<Link>, privacy: Privacy) -> sqlx::Result<()> {
         links.retain(|link| !self.added.to_children.contains(link));
         let may_exist = |(parent, child): &Link| !self.is_new(*parent) && !self.is_new(*child);
         for link in self.existing(links.iter().copied().filter(may_exist).collect()).await? {
@@ -67,8 +76,8 @@ impl Writing {
             if parent > 0 {
                 self.added.to_parents.insert((child, parent));
             }
-            self.added.unwritten.push((parent, child));
-            self.count_link((parent, child), 1);
+            self.added.unwritten.push((parent, child, privacy.is_private()));
+            self.count_link((parent, child), privacy, 1);
         }
         Ok(())
     }
@@ -92,21 +101,45 @@ impl Writing {
         let ends = links.iter().flat_map(|(parent, child)| [*parent, *child]).filter(|id| *id > 0);
         self.load(Vec::from_iter(ends.map(|id| id / NODES_PER_BLOCK))).await?;
         self.write_links().await?;
-        let delete = "DELETE FROM links WHERE (parent, child) IN (SELECT value ->> 0, value ->> 1 FROM jsonb_each(?))";
-        if for_list(self, delete, &to_json(&links)).await? != links.len() as u64 {
+        let delete = "DELETE FROM links WHERE (parent, child) IN (SELECT value ->> 0, value ->> 1 FROM jsonb_each(?))
+            RETURNING parent, child, private != 0";
+        let deleted: Vec<(i64, i64, bool)> =
+            sqlx::query_as(delete).bind(to_json(&links)).fetch_all(&mut **self).await?;
+        if deleted.len() != links.len() {
             return Err(contradiction("a link can be listed, but not found"));
         }
-        for &(parent, child) in links {
+        for (parent, child, is_private) in deleted {
             self.added.to_children.remove(&(parent, child));
             self.added.to_parents.remove(&(child, parent));
-            self.count_link((parent, child), -1);
+            self.count_link((parent, child), Privacy::of(is_private), -1);
         }
         Ok(())
     }
 
-    fn count_link(&mut self, (parent, child): Link, difference: i64) {
-        if parent < 0 || self.node(parent).is_some_and(|parent| parent.is_needed) {
-            self.change_node(child, |child| child.refs += difference);
+    /// Gives all links of these holds another privacy.
+    pub async fn set_privacy(&mut self, holds: &[i64], privacy: Privacy) -> sqlx::Result<()> {
+        self.write_links().await?;
+        let update =
+            "UPDATE links SET private = ?2 WHERE parent IN (SELECT -value FROM json_each(?1)) AND private != ?2
+            RETURNING child";
+        let update = sqlx::query_scalar(update).bind(list(holds)).bind(privacy.is_private());
+        let children: Vec<i64> = update.fetch_all(&mut **self).await?;
+        for some in children.chunks(LINKS_AT_ONCE) {
+            self.load(some.iter().map(|child| child / NODES_PER_BLOCK)).await?;
+            for child in some {
+                self.change_node(*child, |child| child.private_refs += if privacy.is_private() { 1 } else { -1 });
+            }
+            self.flush_if_large().await?;
+        }
+        Ok(())
+    }
+
+    /// `privacy` is that of a link from a pin or a hold.
+    fn count_link(&mut self, (parent, child): Link, privacy: Privacy, difference: i64) {
+        if parent < 0 {
+            self.change_node(child, |child| child.count_ref(privacy.is_private(), difference));
+        } else if let Some(parent) = self.node(parent).filter(|parent| parent.is_needed) {
+            self.change_node(child, |child| child.count_ref(parent.is_private, difference));
         }
         if self.node(child).is_some_and(|child| !child.is_whole) {
             self.change_node(parent, |parent| parent.lacks += difference);
@@ -183,7 +216,7 @@ impl Writing {
                 tops.remove(&id);
             }
         }
-        self.add_links(tops.into_iter().map(|id| (-hold, id)).collect()).await?;
+        self.add_links(tops.into_iter().map(|id| (-hold, id)).collect(), Privacy::Private).await?;
         let covered =
             self.existing(below.iter().filter(|id| !self.is_new(**id)).map(|id| (-hold, *id)).collect()).await?;
         self.remove_links(&covered).await
@@ -204,6 +237,7 @@ impl Writing {
         }
         for id in blocks {
             self.change_data(*id, |block| *block = BlockRow { holds: block.holds, ..BlockRow::default() });
+            self.update_privacy(*id);
         }
         Ok(())
     }

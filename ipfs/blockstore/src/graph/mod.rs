@@ -17,7 +17,7 @@ use serde_json::json;
 use sqlx::SqliteConnection;
 
 pub use self::rows::{BlockRow, Damage, Parsed, Totals};
-pub use self::writing::Writing;
+pub use self::writing::{Summary, Writing};
 use crate::key::Key;
 
 /// The codecs by their numbers in the IDs of nodes. `RAW` stands for all codecs without links, and the last one for all

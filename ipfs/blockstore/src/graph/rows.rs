@@ -4,7 +4,7 @@ use super::{LEAF_CODEC, NODES_PER_BLOCK, PURGED_AT};
 use crate::key::Checksum;
 
 /// The schema describes the columns.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockRow {
     pub size: Option<u64>,
     pub small: Option<i64>,
@@ -15,6 +15,25 @@ pub struct BlockRow {
     pub released_at: i64,
     pub is_removed: bool,
     pub checksum: Option<Checksum>,
+    pub is_private: bool,
+}
+
+impl Default for BlockRow {
+    /// A block is private until something public leads to it.
+    fn default() -> BlockRow {
+        BlockRow {
+            size: None,
+            small: None,
+            place: None,
+            damage: Damage::None,
+            checked_at: 0,
+            holds: 0,
+            released_at: 0,
+            is_removed: false,
+            checksum: None,
+            is_private: true,
+        }
+    }
 }
 
 /// Why a block does not count. The numbers are stored, and the SQL statements contain them.
@@ -56,6 +75,8 @@ pub struct NodeRow {
     pub lacks: i64,
     pub is_whole: bool,
     pub lease: Option<i64>,
+    pub private_refs: i64,
+    pub is_private: bool,
 }
 
 /// A change of a node that its neighbours must count. Each has a partial index of the nodes for which it is due.
@@ -64,6 +85,8 @@ pub enum Change {
     Acquire,
     Release,
     Judge,
+    /// A needed node becomes private or public.
+    Privacy,
 }
 
 /// The sums over all blocks.
@@ -129,7 +152,21 @@ impl NodeRow {
             lacks: 0,
             is_whole: false,
             lease: None,
+            private_refs: 0,
+            is_private: false,
         }
+    }
+
+    /// Counts a link to this node.
+    pub fn count_ref(&mut self, is_private: bool, difference: i64) {
+        self.refs += difference;
+        if is_private {
+            self.private_refs += difference;
+        }
+    }
+
+    fn has_only_private_refs(&self) -> bool {
+        self.private_refs == self.refs
     }
 
     pub fn is_due(&self, change: Change) -> bool {
@@ -137,12 +174,16 @@ impl NodeRow {
             Change::Acquire => self.refs > 0 && !self.is_needed,
             Change::Release => self.refs == 0 && self.is_needed,
             Change::Judge => self.is_whole != (self.state == State::Intact && self.lacks == 0),
+            Change::Privacy => self.is_needed && self.refs > 0 && self.is_private != self.has_only_private_refs(),
         }
     }
 
     pub fn apply(&mut self, change: Change) {
         match change {
-            Change::Acquire => self.is_needed = true,
+            Change::Acquire | Change::Privacy => {
+                self.is_needed = true;
+                self.is_private = self.has_only_private_refs();
+            }
             Change::Release => {
                 self.is_needed = false;
                 // Garbage must be hashed again before it can be part of a complete copy.

@@ -1,4 +1,4 @@
-//! Passes changes on through the DAGs: downwards which nodes are needed, and upwards which are whole.
+//! Passes changes on through the DAGs: downwards which nodes are needed and which are private, and upwards which are whole.
 //!
 //! A node and the counts of its neighbours always change in the same transaction. So the rows show which work remains,
 //! and a later transaction finds it through the partial indexes.
@@ -19,6 +19,7 @@ const QUERY_COST: usize = 16;
 /// What the neighbours of a node need to know about its change.
 struct Changed {
     is_whole: bool,
+    is_private: bool,
     block: BlockRow,
 }
 
@@ -26,12 +27,17 @@ impl Writing {
     /// Changes about `max_rows` nodes and links in each direction, and flushes.
     ///
     /// Nothing is released before everything has been acquired, so a block that passes from one holder to another is
-    /// never garbage in between. Each direction has its own limit, and the newest nodes are judged first, so that a
+    /// never garbage in between. Nor is it released before its privacy is known, which garbage keeps.
+    /// Each direction has its own limit, and the newest nodes are judged first, so that a
     /// large removal does not hold up new pins.
     pub async fn settle(&mut self, max_rows: usize) -> sqlx::Result<Summary> {
-        let mut rows_downwards = 0;
+        let mut rows_downwards = self.spread(Change::Acquire, max_rows).await?;
+        // This has a limit of its own, so that content is not hidden for long after its upload.
+        let privacy_rows = self.spread(Change::Privacy, max_rows).await?;
+        let has_own_privacy = rows_downwards.max(privacy_rows) < max_rows;
+        rows_downwards += privacy_rows;
         let mut rows_upwards = 0;
-        let mut downwards = Some(Change::Acquire);
+        let mut downwards = None;
         loop {
             if let Some(change) = downwards {
                 rows_downwards += self.spread(change, max_rows.saturating_sub(rows_downwards)).await?;
@@ -40,11 +46,13 @@ impl Writing {
             let summary = self.flush().await?;
 
             let is_due = |change: &Change| summary.is_due(*change);
-            downwards =
-                [Change::Acquire, Change::Release].into_iter().find(is_due).filter(|_| rows_downwards < max_rows);
+            downwards = [Change::Acquire, Change::Privacy, Change::Release]
+                .into_iter()
+                .find(is_due)
+                .filter(|_| rows_downwards < max_rows);
             let upwards = Some(Change::Judge).filter(|change| is_due(change) && rows_upwards < max_rows);
             if downwards.is_none() && upwards.is_none() {
-                return Ok(summary);
+                return Ok(Summary { has_own_privacy, ..summary });
             }
             for change in downwards.into_iter().chain(upwards) {
                 self.load_due(change).await?;
@@ -67,6 +75,9 @@ impl Writing {
             Change::Acquire => blocks_in!("to_acquire WHERE refs > 0 AND NOT needed"),
             Change::Release => blocks_in!("to_release WHERE refs = 0 AND needed"),
             Change::Judge => blocks_in!("to_judge WHERE whole != (state = 2 AND lacks = 0)"),
+            Change::Privacy => {
+                blocks_in!("to_change_privacy WHERE needed AND refs > 0 AND private != (private_refs = refs)")
+            }
         };
         let blocks: String = sqlx::query_scalar(query).fetch_one(&mut **self).await?;
         self.load(from_json::<Vec<i64>>(&blocks)?).await?;
@@ -93,7 +104,7 @@ impl Writing {
     /// rows.
     async fn apply(&mut self, change: Change, mut nodes: Vec<i64>) -> sqlx::Result<usize> {
         let direction = match change {
-            Change::Acquire | Change::Release => Direction::ToChildren,
+            Change::Acquire | Change::Release | Change::Privacy => Direction::ToChildren,
             Change::Judge => Direction::ToParents,
         };
         let mut links = self.follow(&nodes, direction, 0).await?;
@@ -109,10 +120,13 @@ impl Writing {
             match change {
                 Change::Acquire => self.change_block(id / NODES_PER_BLOCK, |block| block.acquire(time)),
                 Change::Release => self.change_block(id / NODES_PER_BLOCK, |block| block.holds -= 1),
-                Change::Judge => {}
+                Change::Judge | Change::Privacy => {}
             }
+            self.update_privacy(id / NODES_PER_BLOCK);
             let is_whole = self.node(id).is_some_and(|node| node.is_whole);
-            changed.insert(id, Changed { is_whole, block: self.block(id / NODES_PER_BLOCK).unwrap_or_default() });
+            let is_private = self.node(id).is_some_and(|node| node.is_private);
+            let block = self.block(id / NODES_PER_BLOCK).unwrap_or_default();
+            changed.insert(id, Changed { is_whole, is_private, block });
         }
 
         loop {
@@ -132,11 +146,14 @@ impl Writing {
     ) -> sqlx::Result<()> {
         self.load(Vec::from_iter(links.iter().map(|(_, neighbour)| neighbour / NODES_PER_BLOCK))).await?;
         for &(node, neighbour) in links {
-            let Some(Changed { is_whole, block }) = changed.get(&node) else { continue };
+            let Some(Changed { is_whole, is_private, block }) = changed.get(&node) else { continue };
             match change {
-                Change::Acquire => self.change_node(neighbour, |child| child.refs += 1),
+                Change::Acquire => self.change_node(neighbour, |child| child.count_ref(*is_private, 1)),
+                Change::Privacy => {
+                    self.change_node(neighbour, |child| child.private_refs += if *is_private { 1 } else { -1 })
+                }
                 Change::Release => {
-                    self.change_node(neighbour, |child| child.refs -= 1);
+                    self.change_node(neighbour, |child| child.count_ref(*is_private, -1));
                     self.change_block(neighbour / NODES_PER_BLOCK, |child| child.inherit_release(block));
                 }
                 Change::Judge => self.change_node(neighbour, |parent| parent.lacks += if *is_whole { -1 } else { 1 }),

@@ -19,8 +19,8 @@ macro_rules! rows_of {
     ($id:expr) => {
         concat!(
             "SELECT json_group_array(json_array(j.key, hex(checksum),
-                json_array(b.id, size + 0, small + 0, place + 0, damaged + 0, checked_at + 0, holds + 0, released_at + 0, removed + 0),
-                json_array(n.id, state + 0, parsed + 0, refs + 0, needed + 0, lacks + 0, whole + 0, lease + 0))),
+                json_array(b.id, size + 0, small + 0, place + 0, damaged + 0, checked_at + 0, holds + 0, released_at + 0, removed + 0, b.private + 0),
+                json_array(n.id, state + 0, parsed + 0, refs + 0, needed + 0, lacks + 0, whole + 0, lease + 0, private_refs + 0, n.private + 0))),
                 (SELECT ifnull(max(id), 0) FROM blocks)
             FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
             $id,
@@ -30,24 +30,25 @@ macro_rules! rows_of {
 }
 
 /// The position in the list, the checksum, and the columns of a block and of one of its nodes.
-type Found = (usize, String, [Option<i64>; 9], [Option<i64>; 8]);
+type Found = (usize, String, [Option<i64>; 10], [Option<i64>; 10]);
 
 // The statements of a flush. Each takes a list, except where it says otherwise.
 const INSERT_BLOCKS: &str = "INSERT INTO blocks
-        (id, size, small, place, damaged, checked_at, holds, released_at, removed, checksum, short_key, hash)
+        (id, size, small, place, damaged, checked_at, holds, released_at, removed, checksum, short_key, hash, private)
     SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3, value ->> 4, value ->> 5, value ->> 6, value ->> 7,
-        value ->> 8, unhex(value ->> 9), unhex(substr(value ->> 10, 1, 12)), unhex(substr(value ->> 10, 13))
+        value ->> 8, unhex(value ->> 9), unhex(substr(value ->> 10, 1, 12)), unhex(substr(value ->> 10, 13)), value ->> 11
     FROM jsonb_each(?);";
 /// Takes the first new ID.
 const INSERT_KEYS: &str =
     "INSERT OR IGNORE INTO short_keys SELECT 0, short_key, id FROM blocks WHERE id >= CAST(? AS INTEGER);";
 const UPDATE_BLOCKS: &str = "UPDATE blocks SET size = j.value ->> 1, small = j.value ->> 2, place = j.value ->> 3,
         damaged = j.value ->> 4, checked_at = j.value ->> 5, holds = j.value ->> 6, released_at = j.value ->> 7,
-        removed = j.value ->> 8, checksum = unhex(j.value ->> 9)
+        removed = j.value ->> 8, checksum = unhex(j.value ->> 9), private = j.value ->> 11
     FROM jsonb_each(?) j WHERE blocks.id = j.value ->> 0;";
 const WRITE_NODES: &str = "INSERT OR REPLACE INTO nodes SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3,
-    value ->> 4, value ->> 5, value ->> 6, value ->> 7 FROM jsonb_each(?);";
-const INSERT_LINKS: &str = "INSERT OR IGNORE INTO links SELECT value ->> 0, value ->> 1 FROM jsonb_each(?);";
+    value ->> 4, value ->> 5, value ->> 6, value ->> 7, value ->> 8, value ->> 9 FROM jsonb_each(?);";
+const INSERT_LINKS: &str =
+    "INSERT OR IGNORE INTO links SELECT value ->> 0, value ->> 1, value ->> 2 FROM jsonb_each(?);";
 /// Takes the differences.
 const UPDATE_TOTALS: &str =
     "WITH d (list) AS (SELECT ?) UPDATE totals SET (blocks, bytes, file_bytes, garbage_bytes, damaged)
@@ -57,7 +58,9 @@ const UPDATE_TOTALS: &str =
 const SUMMARY: &str = "SELECT blocks, bytes, file_bytes, garbage_bytes, damaged,
     EXISTS (SELECT 1 FROM nodes INDEXED BY to_acquire WHERE refs > 0 AND NOT needed),
     EXISTS (SELECT 1 FROM nodes INDEXED BY to_release WHERE refs = 0 AND needed),
-    EXISTS (SELECT 1 FROM nodes INDEXED BY to_judge WHERE whole != (state = 2 AND lacks = 0)) FROM totals";
+    EXISTS (SELECT 1 FROM nodes INDEXED BY to_judge WHERE whole != (state = 2 AND lacks = 0)),
+    EXISTS (SELECT 1 FROM nodes INDEXED BY to_change_privacy WHERE needed AND refs > 0 AND private != (private_refs = refs))
+    FROM totals";
 
 const DELETE: &str = "DELETE FROM short_keys WHERE (merged, short_key, block) IN (SELECT m.column1, b.short_key, b.id
         FROM json_each(?) j CROSS JOIN blocks b ON b.id = j.value CROSS JOIN (VALUES (0), (1)) m);
@@ -68,7 +71,11 @@ const DELETE: &str = "DELETE FROM short_keys WHERE (merged, short_key, block) IN
 #[derive(Clone, Copy, Debug)]
 pub struct Summary {
     pub totals: Totals,
-    due: [bool; 3],
+    pub(super) due: [bool; 4],
+    /// Whether the transaction has made a stored block private that was public.
+    pub has_hidden: bool,
+    /// Whether the links that the transaction has added or changed have had their effect on the privacy of all blocks.
+    pub has_own_privacy: bool,
 }
 
 impl Summary {
@@ -91,7 +98,8 @@ pub(super) struct AddedLinks {
     pub to_children: BTreeSet<Link>,
     /// The child first. Without pins and holds.
     pub to_parents: BTreeSet<Link>,
-    pub unwritten: Vec<Link>,
+    /// Each with whether it is a private link of a pin or a hold.
+    pub unwritten: Vec<(i64, i64, bool)>,
 }
 
 struct Cached<T> {
@@ -109,7 +117,7 @@ struct Cache {
     new_keys: HashMap<i64, Key>,
     last_id: i64,
     /// For each [`Change`], the nodes for which it has become due.
-    due: [BTreeSet<i64>; 3],
+    due: [BTreeSet<i64>; 4],
 }
 
 /// Statements that run on its connection see the changes of blocks, nodes and links only after a [`flush`](Writing::flush), and
@@ -118,6 +126,7 @@ pub struct Writing {
     transaction: Transaction<'static, Sqlite>,
     cache: Cache,
     pub(super) added: AddedLinks,
+    has_hidden: bool,
 }
 
 impl Deref for Writing {
@@ -141,7 +150,7 @@ pub(super) fn nodes_of(block: i64) -> RangeInclusive<i64> {
 
 impl Writing {
     pub fn new(transaction: Transaction<'static, Sqlite>) -> Writing {
-        Writing { transaction, cache: Cache::default(), added: AddedLinks::default() }
+        Writing { transaction, cache: Cache::default(), added: AddedLinks::default(), has_hidden: false }
     }
 
     /// This does not sync. Changes of blocks and nodes must have been flushed.
@@ -257,10 +266,18 @@ impl Writing {
     pub(super) fn change_node(&mut self, id: i64, change: impl FnOnce(&mut NodeRow)) {
         let Some(node) = self.cache.nodes.get_mut(&id) else { return };
         change(&mut node.now);
-        for change in [Change::Acquire, Change::Release, Change::Judge] {
+        for change in [Change::Acquire, Change::Release, Change::Judge, Change::Privacy] {
             if node.now.is_due(change) {
                 self.cache.due[change as usize].insert(id);
             }
+        }
+    }
+
+    /// Makes a block private if all of its needed nodes are. Garbage stays as it was when it was last needed.
+    pub(super) fn update_privacy(&mut self, block: i64) {
+        let needed = self.cache.nodes.range(nodes_of(block)).filter(|(_, node)| node.now.is_needed);
+        if let Some(is_private) = needed.map(|(_, node)| node.now.is_private).min() {
+            self.change_block(block, |block| block.is_private = is_private);
         }
     }
 
@@ -299,9 +316,21 @@ impl Writing {
         let mut updated = Vec::new();
         for (id, Cached { saved, now }) in blocks.into_iter().filter(|(_, block)| block.saved != Some(block.now)) {
             count(&mut differences, &saved.unwrap_or_default(), &now);
+            self.has_hidden |= now.is_private && saved.is_some_and(|saved| !saved.is_private && saved.size.is_some());
             let key = new_keys.get(&id).map(Key::for_lookup);
             let rows = if saved.is_none() { &mut inserted } else { &mut updated };
-            let BlockRow { size, small, place, damage, checked_at, holds, released_at, is_removed, checksum } = now;
+            let BlockRow {
+                size,
+                small,
+                place,
+                damage,
+                checked_at,
+                holds,
+                released_at,
+                is_removed,
+                checksum,
+                is_private,
+            } = now;
             let checksum = checksum.map(hex::encode);
             rows.push((
                 id,
@@ -315,12 +344,24 @@ impl Writing {
                 is_removed,
                 checksum,
                 key,
+                is_private,
             ));
         }
         let mut changed_nodes = Vec::new();
         for (id, Cached { now, .. }) in nodes.into_iter().filter(|(_, node)| node.saved != Some(node.now)) {
-            let NodeRow { state, parsed, refs, is_needed, lacks, is_whole, lease } = now;
-            changed_nodes.push((id, state as u8, parsed as u8, refs, is_needed, lacks, is_whole, lease));
+            let NodeRow { state, parsed, refs, is_needed, lacks, is_whole, lease, private_refs, is_private } = now;
+            changed_nodes.push((
+                id,
+                state as u8,
+                parsed as u8,
+                refs,
+                is_needed,
+                lacks,
+                is_whole,
+                lease,
+                private_refs,
+                is_private,
+            ));
         }
 
         let mut statements = Vec::new();
@@ -342,10 +383,15 @@ impl Writing {
         let (texts, lists): (String, Vec<String>) = statements.into_iter().unzip();
         let query =
             lists.into_iter().fold(sqlx::query_as(AssertSqlSafe(texts + SUMMARY)), |query, list| query.bind(list));
-        let (blocks, bytes, file_bytes, garbage_bytes, damaged, acquire, release, judge) =
+        let (blocks, bytes, file_bytes, garbage_bytes, damaged, acquire, release, judge, privacy) =
             query.fetch_one(&mut **self).await?;
         let totals = Totals { blocks, bytes, file_bytes, garbage_bytes, damaged };
-        Ok(Summary { totals, due: [acquire, release, judge] })
+        Ok(Summary {
+            totals,
+            due: [acquire, release, judge, privacy],
+            has_hidden: self.has_hidden,
+            has_own_privacy: false,
+        })
     }
 
     pub(super) async fn write_links(&mut self) -> sqlx::Result<()> {
@@ -389,8 +435,8 @@ fn count(differences: &mut [i64; 5], before: &BlockRow, after: &BlockRow) {
     }
 }
 
-fn decode_block(columns: [Option<i64>; 9], checksum: &str) -> Option<(i64, BlockRow)> {
-    let [id, size, small, place, damaged, checked_at, holds, released_at, removed] = columns;
+fn decode_block(columns: [Option<i64>; 10], checksum: &str) -> Option<(i64, BlockRow)> {
+    let [id, size, small, place, damaged, checked_at, holds, released_at, removed, private] = columns;
     let row = BlockRow {
         size: size.map(u64::try_from).transpose().ok()?,
         small,
@@ -404,14 +450,15 @@ fn decode_block(columns: [Option<i64>; 9], checksum: &str) -> Option<(i64, Block
         holds: holds?,
         released_at: released_at?,
         is_removed: removed? != 0,
+        is_private: private? != 0,
         // A value of another length is damage, and counts as none.
         checksum: hex::FromHex::from_hex(checksum).ok(),
     };
     Some((id?, row))
 }
 
-fn decode_node(columns: [Option<i64>; 8]) -> Option<(i64, NodeRow)> {
-    let [id, state, parsed, refs, needed, lacks, whole, lease] = columns;
+fn decode_node(columns: [Option<i64>; 10]) -> Option<(i64, NodeRow)> {
+    let [id, state, parsed, refs, needed, lacks, whole, lease, private_refs, private] = columns;
     let states = [State::Lacking, State::Unhashed, State::Intact, State::Invalid];
     let row = NodeRow {
         state: states.into_iter().find(|known| Some(*known as i64) == state)?,
@@ -423,6 +470,8 @@ fn decode_node(columns: [Option<i64>; 8]) -> Option<(i64, NodeRow)> {
         lacks: lacks?,
         is_whole: decode_flag(whole?)?,
         lease,
+        private_refs: private_refs?,
+        is_private: decode_flag(private?)?,
     };
     Some((id?, row))
 }

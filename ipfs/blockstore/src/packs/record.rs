@@ -14,6 +14,7 @@
 //! So no content can pass for a record, not even a pack of the same store.
 
 use pinfold_base::Cid;
+use pinfold_base::Privacy;
 
 use crate::key::{Checksum, Key};
 
@@ -111,6 +112,7 @@ impl Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HoldRecord {
     pub id: u64,
+    pub privacy: Privacy,
     /// The offset of the root's record in the same pack.
     pub root_offset: u32,
     pub cid_version: u8,
@@ -119,17 +121,19 @@ pub struct HoldRecord {
 
 impl HoldRecord {
     pub fn header(&self) -> Header {
-        let HoldRecord { id, root_offset, cid_version, codec } = self;
-        let fields = [&id.to_le_bytes()[..], &root_offset.to_le_bytes(), &[*cid_version], &codec.to_le_bytes()];
+        let HoldRecord { id, privacy, root_offset, cid_version, codec } = self;
+        let flags = [*cid_version, privacy.is_private().into()];
+        let fields = [&id.to_le_bytes()[..], &root_offset.to_le_bytes(), &flags, &codec.to_le_bytes()];
         Header { kind: Kind::Hold, key: Key::from_bytes(fields.concat()), data_bytes: 0, checksum: Checksum::default() }
     }
 
     pub fn of(header: &Header) -> Option<HoldRecord> {
         let (id, rest) = header.key.as_bytes().split_first_chunk()?;
         let (root_offset, rest) = rest.split_first_chunk()?;
-        let (cid_version, codec) = rest.split_first()?;
+        let ([cid_version, private], codec) = rest.split_first_chunk()?;
         Some(HoldRecord {
             id: u64::from_le_bytes(*id),
+            privacy: Privacy::of(*private != 0),
             root_offset: u32::from_le_bytes(*root_offset),
             cid_version: *cid_version,
             codec: u64::from_le_bytes(codec.try_into().ok()?),

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use pinfold_base::Cid;
+use pinfold_base::Privacy;
 use rustix::fs::{fstatfs, fstatvfs};
 
 use super::file::ZEROS_BYTES;
@@ -40,6 +41,7 @@ pub struct NewRecord {
 #[derive(Clone, Debug)]
 pub struct NewHold {
     pub id: u64,
+    pub privacy: Privacy,
     pub root: Cid,
     /// The position of the root among the records.
     pub position: usize,
@@ -115,10 +117,11 @@ impl OpenPack {
             places.push(Place { pack: self.pack.id, offset });
             self.entries.push(Entry { offset, header });
         }
-        for NewHold { id, root, position } in holds {
+        for NewHold { id, privacy, root, position } in holds {
             let root_offset = places[*position].offset as u32;
             let cid_version = u64::from(root.version()) as u8;
-            let header = HoldRecord { id: *id, root_offset, cid_version, codec: root.codec() }.header();
+            let header =
+                HoldRecord { id: *id, privacy: *privacy, root_offset, cid_version, codec: root.codec() }.header();
             // It stays within a page, because erasing one half would leave the other as junk.
             let end = written + pending.len() as u64;
             let offset = end.max(page_down(end + header.record_bytes() - 1));

@@ -8,6 +8,7 @@ use std::io;
 
 use ipfs_unixfs::Verified;
 use pinfold_base::Cid;
+use pinfold_base::Privacy;
 use pinfold_base::worker::Run;
 use sqlx::SqliteConnection;
 
@@ -55,6 +56,11 @@ impl Adoption {
 }
 
 impl Shared {
+    /// Whether files of format 1 are being adopted. They are older than private content, and so they are public.
+    pub(super) fn is_converting(&self) -> bool {
+        self.adoption.lock().is_some_and(|adoption| !adoption.is_rebuild)
+    }
+
     pub(super) async fn load_adoption(&self, connection: &mut SqliteConnection) -> sqlx::Result<()> {
         let adoption = Adoption {
             released_at: setting(connection, RELEASED_AT).await?,
@@ -241,6 +247,7 @@ impl Store {
                     block.size = *size;
                     block.damage = Damage::None;
                     block.released_at = if block.holds == 0 { released_at } else { 0 };
+                    block.is_private &= block.holds > 0 || !self.shared.is_converting();
                 });
             }
         }
@@ -263,20 +270,20 @@ impl Store {
     async fn link_legacy_pins(&self) -> Result<bool> {
         let work = async {
             let mut writing = self.shared.begin().await?;
-            let query =
-                "SELECT id, cid, mode, pinning FROM pins INDEXED BY legacy WHERE legacy > 0 AND legacy = 2 LIMIT 4096";
+            let query = "SELECT id, cid, mode, pinning, exposure FROM pins INDEXED BY legacy WHERE legacy > 0 AND legacy = 2 LIMIT 4096";
             let rows = sqlx::query_as(query).fetch_all(&mut *writing).await?;
             let pins: Vec<(i64, PinRow)> = rows.into_iter().map(PinRow::of).collect::<sqlx::Result<_>>()?;
 
             let mut roots = Vec::new();
             for (id, pin) in &pins {
-                for root in pin.roots() {
-                    roots.push((-id, root));
+                for (root, privacy) in pin.roots() {
+                    roots.push((-id, root, privacy));
                 }
             }
-            let links: Vec<(i64, &Node)> = roots.iter().map(|(parent, root)| (*parent, root)).collect();
-            writing.link(&links).await?;
-
+            for privacy in [Privacy::Public, Privacy::Private] {
+                let links = roots.iter().filter(|(_, _, own)| *own == privacy);
+                writing.link_holders(&Vec::from_iter(links.map(|(parent, root, _)| (*parent, root))), privacy).await?;
+            }
             let ids: Vec<i64> = pins.iter().map(|(id, _)| *id).collect();
             let update = "UPDATE pins SET legacy = (mode > 0) WHERE id IN (SELECT value FROM json_each(?))";
             for_list(&mut writing, update, &list(&ids)).await?;

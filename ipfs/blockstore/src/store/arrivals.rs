@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ipfs_unixfs::Verified;
 use pinfold_base::Cid;
+use pinfold_base::Privacy;
 use tokio::sync::oneshot;
 
 use super::OpenHold;
@@ -21,6 +22,7 @@ pub(super) enum Origin {
     Finished {
         hold: u64,
         root: Box<Cid>,
+        privacy: Privacy,
     },
     /// A pin needs them already. It may be known by the key of its root.
     Fetched(Option<Key>),

@@ -70,10 +70,10 @@ pub(super) async fn write(shared: &Arc<Shared>, disk: &Arc<DataDisk>, batch: &mu
 
     let replaced = give_up_homes(&mut writing, &keys, &stored).await?;
     write_links(&mut writing, &arrivals, &ids).await?;
-    let records = describe_blocks(&mut writing, &arrivals, &ids, &places);
+    let records = describe_blocks(shared, &mut writing, &arrivals, &ids, &places);
     for group in batch.iter() {
-        if let Origin::Finished { hold, root } = &group.origin {
-            holds::save_waiting(shared, &mut writing, *hold, root).await?;
+        if let Origin::Finished { hold, root, privacy } = &group.origin {
+            holds::save_waiting(shared, &mut writing, *hold, root, *privacy).await?;
         }
     }
     if let Some(end) = appended.end() {
@@ -138,9 +138,14 @@ fn holds_for_replay(batch: &[Group], keys: &[Key]) -> Option<Vec<NewHold>> {
     let mut holds = Vec::new();
     for group in batch {
         match &group.origin {
-            Origin::Finished { hold, root } => {
+            Origin::Finished { hold, root, privacy } => {
                 let key = Key::of(root);
-                holds.push(NewHold { id: *hold, root: **root, position: keys.iter().position(|new| *new == key)? });
+                holds.push(NewHold {
+                    id: *hold,
+                    root: **root,
+                    privacy: *privacy,
+                    position: keys.iter().position(|new| *new == key)?,
+                });
             }
             // The caller deletes their old copies next.
             Origin::Adopted(_) => return None,
@@ -153,6 +158,7 @@ fn holds_for_replay(batch: &[Group], keys: &[Key]) -> Option<Vec<NewHold>> {
 
 /// Marks the blocks as stored and hashed. Returns the records of those that have a new place, which comes with a length.
 fn describe_blocks(
+    shared: &Shared,
     writing: &mut Writing,
     arrivals: &[(&Arrival, &Origin)],
     ids: &[i64],
@@ -177,7 +183,10 @@ fn describe_blocks(
             row.checksum = Some(arrival.checksum).filter(|_| !arrival.is_small());
             match origin {
                 _ if row.holds > 0 => {}
-                Origin::Adopted(since) => row.released_at = row.released_at.max(*since),
+                Origin::Adopted(since) => {
+                    row.released_at = row.released_at.max(*since);
+                    row.is_private &= !shared.is_converting();
+                }
                 // The hold undoes this for the blocks that the root leads to.
                 Origin::Finished { .. } => row.is_removed = true,
                 Origin::Upload(_) | Origin::Fetched(_) | Origin::Disk | Origin::Vouched(_) => {}

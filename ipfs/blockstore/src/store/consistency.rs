@@ -90,10 +90,13 @@ pub(super) async fn check_counts(connection: &mut SqliteConnection, after: i64, 
                 OR (n.state > 0) IS NOT (b.size IS NOT NULL AND NOT b.damaged)
                 OR n.refs IS NOT (SELECT count(*) FROM links l LEFT JOIN nodes p ON p.id = l.parent
                     WHERE l.child = n.id AND (l.parent < 0 OR p.needed))
+                OR n.private_refs IS NOT (SELECT count(*) FROM links l LEFT JOIN nodes p ON p.id = l.parent
+                    WHERE l.child = n.id AND iif(l.parent < 0, l.private, p.needed AND p.private))
                 OR n.lacks IS NOT (SELECT count(*) FROM links l LEFT JOIN nodes c ON c.id = l.child
                     WHERE l.parent = n.id AND c.whole IS NOT 1)))
         OR EXISTS (SELECT 1 FROM blocks b WHERE b.id > ?1 AND b.id <= ?2
-            AND holds IS NOT (SELECT count(*) FROM nodes WHERE id BETWEEN b.id * 8 AND b.id * 8 + 7 AND needed))
+            AND (holds, b.private) IS NOT (SELECT count(*), ifnull(min(n.private), b.private) FROM nodes n
+                    WHERE n.id BETWEEN b.id * 8 AND b.id * 8 + 7 AND needed))
         OR EXISTS (SELECT 1 FROM blocks b LEFT JOIN records r ON r.place = b.place WHERE b.id > ?1 AND b.id <= ?2 AND ",
         disagrees_with_record!(),
         ")"

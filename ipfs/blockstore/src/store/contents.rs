@@ -168,7 +168,7 @@ impl Store {
             if are_whole || is_settled {
                 return Ok(are_whole);
             }
-            is_settled = self.shared.settle_some().await?;
+            is_settled = self.shared.settle_some().await?.is_settled();
         }
     }
 

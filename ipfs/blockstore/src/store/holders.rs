@@ -11,8 +11,7 @@ use crate::Result;
 use crate::graph::{NODES_PER_BLOCK, Node, list};
 use crate::lookup::{block_id, key_list};
 
-/// Limits of a search. Of the parents of one node, it follows the newest ones.
-const MAX_PARENTS: usize = 64;
+/// Limits of a search. Of the parents of one node, it follows the newest 64.
 const MAX_LINKS: usize = 200_000;
 const MAX_LEVELS: usize = 512;
 const NODES_AT_ONCE: usize = 1024;
@@ -25,8 +24,6 @@ pub struct Holders {
     children: HashMap<i64, Vec<i64>>,
     /// The finished pins among the holders.
     pins: HashMap<i64, Cid>,
-    /// Whether the search has reached a limit, so that holders may be missing.
-    pub(super) is_partial: bool,
 }
 
 impl Holders {
@@ -49,7 +46,7 @@ impl Holders {
         self.nodes_below(|_| true).iter().any(|node| self.children.contains_key(node))
     }
 
-    pub(super) fn reached_from(&self, counts: impl Fn(i64) -> bool) -> Vec<bool> {
+    fn reached_from(&self, counts: impl Fn(i64) -> bool) -> Vec<bool> {
         let reached = self.nodes_below(counts);
         self.nodes.iter().map(|node| node.is_some_and(|node| reached.contains(&node))).collect()
     }
@@ -76,8 +73,7 @@ impl Store {
         self.holders_of_nodes(ids.collect()).await
     }
 
-    pub(super) async fn holders_of_nodes(&self, nodes: Vec<Option<i64>>) -> Result<Holders> {
-        // The literal is `MAX_PARENTS`.
+    async fn holders_of_nodes(&self, nodes: Vec<Option<i64>>) -> Result<Holders> {
         let query = "SELECT json_group_array(json_array(j.value,
                 json((SELECT json_group_array(parent) FROM (SELECT parent FROM links INDEXED BY parents
                     WHERE child = j.value AND parent < 0 ORDER BY parent LIMIT 64))),
@@ -86,7 +82,7 @@ impl Store {
             FROM json_each(?) j";
         let mut seen: HashSet<i64> = nodes.iter().flatten().copied().collect();
         let mut level: Vec<i64> = seen.iter().copied().collect();
-        let mut holders = Holders { nodes, children: HashMap::new(), pins: HashMap::new(), is_partial: false };
+        let mut holders = Holders { nodes, children: HashMap::new(), pins: HashMap::new() };
         let mut links = 0;
         for _ in 0..MAX_LEVELS {
             for some in std::mem::take(&mut level).chunks(NODES_AT_ONCE) {
@@ -95,7 +91,6 @@ impl Store {
                 }
                 let rows: Vec<(i64, Vec<i64>, Vec<i64>)> = self.query_json(query, list(some)).await?;
                 for (child, of_holders, of_nodes) in rows {
-                    holders.is_partial |= of_holders.len().max(of_nodes.len()) == MAX_PARENTS;
                     links += of_holders.len() + of_nodes.len();
                     level.extend(of_nodes.iter().filter(|parent| seen.insert(**parent)));
                     for parent in of_holders.into_iter().chain(of_nodes) {
@@ -104,7 +99,6 @@ impl Store {
                 }
             }
         }
-        holders.is_partial |= links > MAX_LINKS || !level.is_empty();
 
         let ids: Vec<i64> = holders.children.keys().filter(|id| **id < 0).map(|id| -id).collect();
         if !ids.is_empty() {

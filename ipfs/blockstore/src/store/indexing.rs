@@ -37,8 +37,8 @@ enum Part {
 #[derive(Default)]
 struct Contents {
     blocks: Vec<Entry>,
-    /// The ID and the root of each hold.
-    holds: Vec<(u64, Cid)>,
+    /// Each with its root.
+    holds: Vec<(HoldRecord, Cid)>,
     /// What must be erased.
     waste: Vec<Range<u64>>,
     has_unreadable: bool,
@@ -133,8 +133,8 @@ impl Store {
             places::doom_ranges(&mut writing, pack, &contents.waste).await?;
             let state = if contents.has_unreadable { PackState::Unreadable } else { PackState::Changed };
             places::set_state(&mut writing, pack, state).await?;
-            for (id, root) in &contents.holds {
-                holds::save_waiting(&self.shared, &mut writing, *id, root).await?;
+            for (hold, root) in &contents.holds {
+                holds::save_waiting(&self.shared, &mut writing, hold.id, root, hold.privacy).await?;
             }
             self.shared.commit_unsynced(writing).await.map(drop)
         };
@@ -273,7 +273,7 @@ fn read_contents(shared: &Shared, disk: &DataDisk, pack: u32, part: Part) -> io:
         }
     }
     if pack <= shared.replay.lock().last_pack {
-        let with_root = |hold: &HoldRecord| Some((hold.id, hold.root(&contents.blocks)?));
+        let with_root = |hold: &HoldRecord| Some((*hold, hold.root(&contents.blocks)?));
         contents.holds = scanned.holds.iter().filter_map(with_root).collect();
     }
     if !contents.has_unreadable {

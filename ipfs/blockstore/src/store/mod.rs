@@ -23,6 +23,7 @@ mod moving;
 mod neighbours;
 mod old_rows;
 mod pins;
+mod privacy;
 mod put;
 mod read;
 mod rebuild;
@@ -57,6 +58,7 @@ pub use self::holders::Holders;
 pub use self::holds::{Hold, Holding, KeptSizes, OpenHold, Stage, UnfinishedUpload, UnpinnedSums};
 pub use self::neighbours::Neighbours;
 pub use self::pins::PinRow;
+pub use self::privacy::PublicPart;
 pub use self::put::Enqueued;
 pub use self::read::{Presence, Reader, Remainder};
 pub use self::scrub::{Lane, ScrubState, ScrubStep};
@@ -65,6 +67,7 @@ use crate::cache::Cache;
 use crate::catalog::Packs;
 use crate::database::{self, Database};
 use crate::files::{self, BLOCKS, INCOMING, has_entries, present};
+use crate::graph::Summary;
 use crate::graph::{Totals, Writing};
 use crate::key::Key;
 use crate::lookup::Merging;
@@ -126,6 +129,8 @@ struct Shared {
     packs: Packs,
     /// Counts the transactions that have removed blocks.
     collections: AtomicU64,
+    /// Counts the transactions that have made public blocks private.
+    hidings: AtomicU64,
     /// Locked while packs are being indexed.
     indexing: tokio::sync::Mutex<()>,
     /// Locked while packs are being compacted.
@@ -298,6 +303,7 @@ impl Shared {
             disks: disks::Disks::default(),
             packs: Packs::default(),
             collections: AtomicU64::new(0),
+            hidings: AtomicU64::new(0),
             indexing: tokio::sync::Mutex::default(),
             tidying: tokio::sync::Mutex::default(),
             has_unindexed_packs: AtomicBool::new(false),
@@ -349,9 +355,8 @@ impl Shared {
         self.database.sync().await
     }
 
-    /// A power cut may undo the changes, and all later ones, until the next sync. Returns whether they have been passed
-    /// on completely.
-    async fn commit_unsynced(&self, mut writing: Writing) -> sqlx::Result<bool> {
+    /// A power cut may undo the changes, and all later ones, until the next sync.
+    async fn commit_unsynced(&self, mut writing: Writing) -> sqlx::Result<Summary> {
         let summary = writing.settle(self.settled_at_once()).await?;
         let (is_settled, totals) = (summary.is_settled(), summary.totals);
         // The next transaction must find the new totals, and may begin as soon as this one has ended.
@@ -363,8 +368,11 @@ impl Shared {
             *self.totals.lock() = before;
             return Err(error);
         }
+        if summary.has_hidden {
+            self.hidings.fetch_add(1, Ordering::Release);
+        }
         crate::activity::count_commit();
-        Ok(is_settled)
+        Ok(summary)
     }
 
     fn settled_at_once(&self) -> usize {
@@ -372,12 +380,11 @@ impl Shared {
     }
 
     async fn settle(&self) -> Result<()> {
-        while !self.settle_some().await? {}
+        while !self.settle_some().await?.is_settled() {}
         Ok(())
     }
 
-    /// Returns whether nothing is left.
-    async fn settle_some(&self) -> Result<bool> {
+    async fn settle_some(&self) -> Result<Summary> {
         let work = async {
             let writing = self.begin().await?;
             self.commit_unsynced(writing).await

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pinfold_base::ids::cid_from_bytes;
 use pinfold_base::{Cid, PinMode};
+use pinfold_base::{Exposure, Privacy};
 use serde_json::json;
 use sqlx::SqliteConnection;
 use tokio::sync::{mpsc, oneshot};
@@ -25,6 +26,7 @@ pub struct PinRow {
     pub pinned: Option<PinMode>,
     /// The mode of the unfinished pin.
     pub pinning: Option<PinMode>,
+    pub exposure: Exposure,
 }
 
 #[derive(Clone, Copy)]
@@ -36,18 +38,22 @@ enum Step {
     /// Started and done at once.
     Pinned(PinMode),
     Removed,
+    /// Changes only the exposure.
+    Exposed,
 }
 
 pub(super) struct Change {
     cid: Cid,
     step: Step,
+    /// Only a new pin and [`Step::Exposed`] use this, because a pin attempt may not know of the newest change.
+    exposure: Exposure,
     /// Receives whether the pin exists afterwards.
     answer: oneshot::Sender<Result<bool>>,
 }
 
 pub(super) type Lookup = (Cid, oneshot::Sender<Result<Option<PinRow>>>);
-/// `id`, `cid`, `mode` and `pinning` of the table `pins`.
-type Columns = (i64, Vec<u8>, i64, i64);
+/// `id`, `cid`, `mode`, `pinning` and `exposure` of the table `pins`.
+type Columns = (i64, Vec<u8>, i64, i64, i64);
 
 impl PinRow {
     pub fn state(&self) -> PinState {
@@ -58,14 +64,20 @@ impl PinRow {
         }
     }
 
-    pub(super) fn of((id, cid, mode, pinning): Columns) -> sqlx::Result<(i64, PinRow)> {
+    pub(super) fn of((id, cid, mode, pinning, exposure): Columns) -> sqlx::Result<(i64, PinRow)> {
         let cid = cid_from_bytes(&cid).map_err(|error| sqlx::Error::Decode(error.into()))?;
-        Ok((id, PinRow { cid, pinned: mode_of(mode), pinning: mode_of(pinning) }))
+        let exposure = Exposure::of_number(exposure);
+        Ok((id, PinRow { cid, pinned: mode_of(mode), pinning: mode_of(pinning), exposure }))
     }
 
-    /// The nodes to which the pin has links.
-    pub(super) fn roots(&self) -> Vec<Node> {
-        wider(self.pinned, self.pinning).map(|mode| Node::roots(&self.cid, mode)).unwrap_or_default()
+    /// The nodes to which the pin has links, each with the privacy of its link.
+    pub(super) fn roots(&self) -> Vec<(Node, Privacy)> {
+        let Some(mode) = wider(self.pinned, self.pinning) else { return Vec::new() };
+        let public = self.exposure.public_mode(mode).map(|mode| Node::roots(&self.cid, mode)).unwrap_or_default();
+        let mut private = Node::roots(&self.cid, mode);
+        private.retain(|node| !public.contains(node));
+        let private = private.into_iter().map(|node| (node, Privacy::Private));
+        public.into_iter().map(|node| (node, Privacy::Public)).chain(private).collect()
     }
 }
 
@@ -90,61 +102,72 @@ fn wider(one: Option<PinMode>, other: Option<PinMode>) -> Option<PinMode> {
 }
 
 impl Step {
-    fn apply(self, cid: Cid, row: Option<PinRow>) -> Option<PinRow> {
+    fn apply(self, cid: Cid, asked: Exposure, row: Option<PinRow>) -> Option<PinRow> {
+        let exposure = row.map_or(asked, |row| row.exposure);
         let pinned = row.and_then(|row| row.pinned);
         let pinning = row.and_then(|row| row.pinning);
         match self {
-            Step::Started(mode) | Step::Tried(mode) => Some(PinRow { cid, pinned, pinning: Some(mode) }),
+            Step::Started(mode) | Step::Tried(mode) => Some(PinRow { cid, pinned, pinning: Some(mode), exposure }),
             // The blocks were not held all the time, because the pin has been removed or narrowed.
             Step::Done(mode) if number_of(wider(pinned, pinning)) < number_of(Some(mode)) => row,
             Step::Done(mode) | Step::Pinned(mode) => {
-                Some(PinRow { cid, pinned: wider(pinned, Some(mode)), pinning: None })
+                Some(PinRow { cid, pinned: wider(pinned, Some(mode)), pinning: None, exposure })
             }
             Step::Removed => None,
+            Step::Exposed => row.map(|row| PinRow { exposure: asked, ..row }),
         }
     }
 }
 
 impl Store {
-    /// Records an unfinished pin.
-    pub async fn pin_started(&self, cid: &Cid, mode: PinMode) -> Result<()> {
-        self.change(cid, Step::Started(mode)).await?;
+    /// Records an unfinished pin. A pin that exists keeps its exposure.
+    pub async fn pin_started(&self, cid: &Cid, mode: PinMode, exposure: Exposure) -> Result<()> {
+        self.change(cid, Step::Started(mode), exposure).await?;
         Ok(())
     }
 
     /// The same, but finishes the pin at once if its DAG is [whole](super::Presence::Whole), as after an upload. Returns
     /// whether it has.
-    pub async fn try_pin(&self, cid: &Cid, mode: PinMode) -> Result<bool> {
-        self.change(cid, Step::Tried(mode)).await
+    pub async fn try_pin(&self, cid: &Cid, mode: PinMode, exposure: Exposure) -> Result<bool> {
+        self.change(cid, Step::Tried(mode), exposure).await
     }
 
     /// Marks a pin as finished. Returns false if the pin was removed in the meantime.
     pub async fn pin_done(&self, cid: &Cid, mode: PinMode) -> Result<bool> {
-        self.change(cid, Step::Done(mode)).await
+        self.change(cid, Step::Done(mode), Exposure::Nothing).await
     }
 
     /// Records a finished pin that needs no blocks.
-    pub async fn pinned(&self, cid: &Cid, mode: PinMode) -> Result<()> {
-        self.change(cid, Step::Pinned(mode)).await?;
+    pub async fn pinned(&self, cid: &Cid, mode: PinMode, exposure: Exposure) -> Result<()> {
+        self.change(cid, Step::Pinned(mode), exposure).await?;
         Ok(())
     }
 
     /// Removes a finished or unfinished pin. Succeeds even if the pin does not exist.
     pub async fn pin_removed(&self, cid: &Cid) -> Result<()> {
-        let mut removed = self.change(cid, Step::Removed).await;
-        if matches!(removed, Err(StoreError::DiskFull(_))) && self.use_reserve() {
-            removed = self.change(cid, Step::Removed).await;
+        self.change_in_any_case(cid, Step::Removed, Exposure::Nothing).await
+    }
+
+    /// Does nothing if the pin does not exist. A large pin obeys only after [`settle_privacy`](Store::settle_privacy).
+    pub async fn set_exposure(&self, cid: &Cid, exposure: Exposure) -> Result<()> {
+        self.change_in_any_case(cid, Step::Exposed, exposure).await
+    }
+
+    async fn change_in_any_case(&self, cid: &Cid, step: Step, exposure: Exposure) -> Result<()> {
+        let mut changed = self.change(cid, step, exposure).await;
+        if matches!(changed, Err(StoreError::DiskFull(_))) && self.use_reserve() {
+            changed = self.change(cid, step, exposure).await;
         }
-        removed?;
+        changed?;
         Ok(())
     }
 
-    async fn change(&self, cid: &Cid, step: Step) -> Result<bool> {
+    async fn change(&self, cid: &Cid, step: Step, exposure: Exposure) -> Result<bool> {
         let (answer, answered) = oneshot::channel();
-        self.pin_changes.send(Change { cid: *cid, step, answer }).await.map_err(|_| closed())?;
+        self.pin_changes.send(Change { cid: *cid, step, exposure, answer }).await.map_err(|_| closed())?;
         let is_covered = answered.await.map_err(|_| closed())??;
         // Nobody is told of an unfinished pin, and its owner starts it again after a power cut.
-        if is_covered || matches!(step, Step::Removed) {
+        if is_covered || matches!(step, Step::Removed | Step::Exposed) {
             self.shared.run("write pins", self.shared.database.sync_soon(Duration::ZERO)).await?;
         }
         Ok(is_covered)
@@ -165,13 +188,14 @@ impl Store {
 
     /// Returns at most `limit` pins that follow the CID `after`, ordered by the binary form of the CID.
     pub async fn pins_after(&self, after: Option<&Cid>, limit: u32) -> Result<Vec<PinRow>> {
-        let query = sqlx::query_as("SELECT id, cid, mode, pinning FROM pins WHERE cid > ? ORDER BY cid LIMIT +?");
+        let query =
+            sqlx::query_as("SELECT id, cid, mode, pinning, exposure FROM pins WHERE cid > ? ORDER BY cid LIMIT +?");
         self.list_pins(query.bind(after.map(Cid::to_bytes).unwrap_or_default()).bind(limit)).await
     }
 
     /// Returns some pins that were never finished, and whose last attempt began before this running time.
     pub async fn abandoned_pins(&self, before: i64) -> Result<Vec<PinRow>> {
-        let query = "SELECT id, cid, mode, pinning FROM pins INDEXED BY unfinished WHERE mode = 0 AND touched_at < ? LIMIT 10000";
+        let query = "SELECT id, cid, mode, pinning, exposure FROM pins INDEXED BY unfinished WHERE mode = 0 AND touched_at < ? LIMIT 10000";
         self.list_pins(sqlx::query_as(query).bind(before)).await
     }
 
@@ -203,7 +227,8 @@ impl Store {
 }
 
 async fn read(connection: &mut SqliteConnection, cids: Vec<Vec<u8>>) -> sqlx::Result<HashMap<Cid, (i64, PinRow)>> {
-    let query = "SELECT p.id, cid, mode, pinning FROM json_each(?) j CROSS JOIN pins p ON cid = unhex(j.value)";
+    let query =
+        "SELECT p.id, cid, mode, pinning, exposure FROM json_each(?) j CROSS JOIN pins p ON cid = unhex(j.value)";
     let rows: Vec<Columns> = sqlx::query_as(query).bind(hex_list(cids)).fetch_all(connection).await?;
     rows.into_iter().map(|row| PinRow::of(row).map(|(id, pin)| (pin.cid, (id, pin)))).collect()
 }
@@ -253,12 +278,12 @@ async fn write(shared: &Shared, changes: &[Change]) -> sqlx::Result<Vec<bool>> {
 
     let mut after = HashMap::new();
     let mut outcomes = Vec::new();
-    for (Change { cid, .. }, step) in changes.iter().zip(steps) {
+    for (Change { cid, exposure, .. }, step) in changes.iter().zip(steps) {
         let row = after.entry(*cid).or_insert_with(|| before.get(cid).map(|(_, row)| *row));
-        *row = step.apply(*cid, *row);
+        *row = step.apply(*cid, *exposure, *row);
         let is_covered = match step {
             Step::Done(mode) | Step::Pinned(mode) => row.is_some_and(|row| row.state().covers(mode)),
-            Step::Started(_) | Step::Tried(_) | Step::Removed => false,
+            Step::Started(_) | Step::Tried(_) | Step::Removed | Step::Exposed => false,
         };
         outcomes.push(is_covered);
     }
@@ -298,10 +323,10 @@ async fn finish_whole(shared: &Shared, writing: &mut Writing, changes: &[Change]
 /// What a transaction writes to the tables `pins` and `links`.
 #[derive(Default)]
 struct Updates {
-    /// The ID, the CID and both modes of each pin that exists afterwards.
+    /// The ID, the CID, both modes and the exposure of each pin that exists afterwards.
     rows: Vec<serde_json::Value>,
     /// The roots of these pins, each with the negated ID of its pin.
-    links: Vec<(i64, Node)>,
+    links: Vec<(i64, Node, Privacy)>,
     /// The pins that no longer exist.
     removed: Vec<i64>,
     /// The pins that have other roots than before.
@@ -328,31 +353,38 @@ impl Updates {
                     last_id
                 }
             };
-            updates.rows.push(json!([id, hex::encode(cid.to_bytes()), number_of(row.pinned), number_of(row.pinning)]));
+            updates.rows.push(json!([
+                id,
+                hex::encode(cid.to_bytes()),
+                number_of(row.pinned),
+                number_of(row.pinning),
+                row.exposure as u8
+            ]));
 
             let roots = row.roots();
             if old.is_some_and(|(_, old)| old.roots() != roots) {
                 updates.changed.push(id);
             }
-            updates.links.extend(roots.into_iter().map(|root| (-id, root)));
+            updates.links.extend(roots.into_iter().map(|(root, privacy)| (-id, root, privacy)));
         }
         updates
     }
 
     async fn write(&self, shared: &Shared, writing: &mut Writing) -> sqlx::Result<()> {
         writing.release(&self.changed, Release::Unwanted, &shared.clock).await?;
-        let links: Vec<(i64, &Node)> = self.links.iter().map(|(parent, root)| (*parent, root)).collect();
-        writing.link(&links).await?;
-
+        for privacy in [Privacy::Public, Privacy::Private] {
+            let links = self.links.iter().filter(|(_, _, own)| *own == privacy);
+            writing.link_holders(&Vec::from_iter(links.map(|(parent, root, _)| (*parent, root))), privacy).await?;
+        }
         writing.release(&self.removed, Release::Unpinned, &shared.clock).await?;
         if !self.removed.is_empty() {
             let delete = "DELETE FROM pins WHERE id IN (SELECT value FROM json_each(?))";
             for_list(writing, delete, &list(&self.removed)).await?;
         }
 
-        let upsert = "INSERT INTO pins (id, cid, mode, pinning, touched_at)
-            SELECT value ->> 0, unhex(value ->> 1), value ->> 2, value ->> 3, ?2 FROM json_each(?1) WHERE true
-            ON CONFLICT DO UPDATE SET mode = excluded.mode, pinning = excluded.pinning, touched_at = ?2";
+        let upsert = "INSERT INTO pins (id, cid, mode, pinning, exposure, touched_at)
+            SELECT value ->> 0, unhex(value ->> 1), value ->> 2, value ->> 3, value ->> 4, ?2 FROM json_each(?1) WHERE true
+            ON CONFLICT DO UPDATE SET mode = excluded.mode, pinning = excluded.pinning, exposure = excluded.exposure, touched_at = ?2";
         let time = shared.clock.stamp(writing).await?;
         sqlx::query(upsert).bind(json!(self.rows).to_string()).bind(time).execute(&mut **writing).await?;
         Ok(())

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ipfs_unixfs::Verified;
 use parking_lot::Mutex;
 use pinfold_base::Cid;
+use pinfold_base::Privacy;
 use pinfold_base::tasks::finite;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -83,9 +84,9 @@ impl Store {
 
     /// Stores all blocks of a small upload, and a [waiting](super::Hold::waiting) hold for the DAG below `root`, with one
     /// sync. Returns the ID of the hold.
-    pub async fn put_finished(&self, blocks: Vec<Verified>, root: &Cid) -> Result<u64> {
+    pub async fn put_finished(&self, blocks: Vec<Verified>, root: &Cid, privacy: Privacy) -> Result<u64> {
         let hold = self.shared.open_holds.use_id(0);
-        self.enqueue_from(blocks, Origin::Finished { hold, root: Box::new(*root) }).await?.on_disk().await?;
+        self.enqueue_from(blocks, Origin::Finished { hold, root: Box::new(*root), privacy }).await?.on_disk().await?;
         Ok(hold)
     }
 

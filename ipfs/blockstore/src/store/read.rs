@@ -27,8 +27,10 @@ const MAX_ATTEMPTS: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
     Member,
-    /// Does not get the blocks of removed pins.
+    /// Gets only public blocks, and none of removed pins.
     Stranger,
+    /// Gets public blocks until they are collected.
+    LateStranger,
 }
 
 /// What the index knows about a block and the DAG below it.
@@ -61,6 +63,7 @@ struct Row {
     size: Option<u64>,
     /// Whether it belongs only to removed pins.
     is_removed: bool,
+    is_private: bool,
     home: Home,
     checksum: Option<Checksum>,
 }
@@ -108,12 +111,12 @@ impl Store {
     }
 
     async fn rows(&self, cids: &[Cid]) -> sqlx::Result<Vec<Row>> {
-        type Columns = (Option<u64>, bool, Option<i64>, Option<Vec<u8>>, Option<Vec<u8>>);
+        type Columns = (Option<u64>, bool, Option<bool>, Option<i64>, Option<Vec<u8>>, Option<Vec<u8>>);
         // A rebuild does not know which blocks were removed, so all count as removed until a pin needs them again.
         let is_rebuilding = self.is_rebuilding() || self.is_moving_blocks() || self.shared.has_orphans();
         let query = concat!(
             "SELECT b.size, ifnull(b.holds, 0) = 0 AND (?2 OR b.removed IS 1 OR b.released_at IS ?3),
-                b.place, s.data, CAST(b.checksum AS BLOB)
+                b.private, b.place, s.data, CAST(b.checksum AS BLOB)
             FROM json_each(?1) j LEFT JOIN blocks b ON b.id = ",
             block_id!("j.value"),
             " LEFT JOIN small s ON s.id = b.small"
@@ -121,16 +124,23 @@ impl Store {
         let old = self.shared.read_old(cids).await;
         let query = sqlx::query_as(query).bind(key_list(cids.iter().map(Key::of))).bind(is_rebuilding).bind(RESCUED_AT);
         let found: Vec<Columns> = query.fetch_all(&self.shared.database.readers).await?;
-        let row = |((cid, old), (size, is_removed, place, data, checksum)): ((&Cid, Option<Verified>), Columns)| {
+        let is_converting = self.shared.is_converting();
+        let row = |((cid, old), (size, is_removed, is_private, place, data, checksum)): (
+            (&Cid, Option<Verified>),
+            Columns,
+        )| {
             let data = data.or(old.map(|block| block.into_data().into()));
             if size.is_none() {
                 let (key, replay) = (Key::of(cid), self.shared.replay.lock());
                 if let Some(home) = replay.home(&key) {
-                    return Row { cid: *cid, size: None, is_removed: !replay.is_held(&key), home, checksum: None };
+                    let is_private = !replay.is_public(&key);
+                    return Row { cid: *cid, size: None, is_removed: false, is_private, home, checksum: None };
                 }
             }
             let (home, checksum) = (Home::of(place, size, data), checksums::of_column(checksum));
-            Row { cid: *cid, size, is_removed, home, checksum }
+            let is_private = is_private.unwrap_or(true) && !(is_converting && size.is_none());
+            let is_private = is_private && !self.shared.replay.lock().is_public(&Key::of(cid));
+            Row { cid: *cid, size, is_removed, is_private, home, checksum }
         };
         Ok(cids.iter().zip(old).zip(found).map(row).collect())
     }
@@ -163,16 +173,16 @@ impl Store {
         Ok(is_there || (place.is_some() && self.get(cid).await?.is_some()))
     }
 
-    /// Says for each block whether a pin or a hold needs it, and if so, its size unless it is absent or
-    /// damaged. This does not read the blocks.
-    pub async fn needed(&self, cids: &[Cid]) -> Result<Vec<(bool, Option<u64>)>> {
+    /// Says for each block whether a pin or a hold needs it that counts for this reader, and if so, its size unless
+    /// it is absent or damaged. This does not read the blocks.
+    pub async fn needed(&self, cids: &[Cid], reader: Reader) -> Result<Vec<(bool, Option<u64>)>> {
         let query = concat!(
             "SELECT b.id IS NOT NULL, iif(b.damaged, NULL, b.size) FROM json_each(?) j
             LEFT JOIN blocks b ON b.id = ",
             block_id!("j.value"),
-            " AND b.holds > 0"
+            " AND b.holds > 0 AND (? OR NOT b.private)"
         );
-        let query = sqlx::query_as(query).bind(key_list(cids.iter().map(Key::of)));
+        let query = sqlx::query_as(query).bind(key_list(cids.iter().map(Key::of))).bind(reader == Reader::Member);
         self.shared.run("look up blocks", query.fetch_all(&self.shared.database.readers)).await
     }
 
@@ -235,7 +245,11 @@ impl Store {
         reader: Reader,
         proof: Proof,
     ) -> sqlx::Result<(Vec<Option<Verified>>, Vec<Suspect>)> {
-        let is_hidden = move |row: &Row| row.is_removed && reader == Reader::Stranger;
+        let is_hidden = move |row: &Row| match reader {
+            Reader::Member => false,
+            Reader::Stranger => row.is_private || row.is_removed,
+            Reader::LateStranger => row.is_private,
+        };
         let unknown_size = if self.adoption().is_some() || self.shared.has_orphans() { UNKNOWN_BYTES } else { 0 };
         let mut bytes = 0_u64;
         let fits = |row: &&Row| {

@@ -20,8 +20,8 @@ pub(super) struct Replay {
     pub last_pack: u32,
     /// While the disk refuses the replay: where the blocks are, and whether there are holds. This is one pack of each disk.
     blocks: HashMap<Key, Home>,
-    /// Those of the blocks that the holds lead to.
-    held: HashSet<Key>,
+    /// The blocks that the public holds lead to.
+    public: HashSet<Key>,
     has_holds: bool,
 }
 
@@ -30,8 +30,8 @@ impl Replay {
         self.blocks.get(key).cloned()
     }
 
-    pub fn is_held(&self, key: &Key) -> bool {
-        self.held.contains(key)
+    pub fn is_public(&self, key: &Key) -> bool {
+        self.public.contains(key)
     }
 
     pub fn finish(&mut self) {
@@ -79,29 +79,30 @@ impl Store {
 fn remember(shared: &Shared, start: Place) -> io::Result<()> {
     let Some(file) = shared.packs.for_reading(start.pack)? else { return Ok(()) };
     let scanned = file.scan(start.offset..Place::MAX_OFFSET)?;
-    let roots: Vec<Cid> = scanned.holds.iter().filter_map(|hold| hold.root(&scanned.blocks)).collect();
+    let public_holds = scanned.holds.iter().filter(|hold| !hold.privacy.is_private());
+    let roots: Vec<Cid> = public_holds.filter_map(|hold| hold.root(&scanned.blocks)).collect();
     let home = |entry: Entry| {
         let place = Place { offset: entry.offset, ..start };
         (entry.header.key, Home::Pack { place, size: entry.header.data_bytes.into() })
     };
     let blocks: HashMap<Key, Home> = scanned.blocks.into_iter().map(home).collect();
-    let held = below(shared, roots, &blocks);
+    let public = below(shared, roots, &blocks);
 
     let mut replay = shared.replay.lock();
     replay.has_holds |= !scanned.holds.is_empty();
     replay.blocks.extend(blocks);
-    replay.held.extend(held);
+    replay.public.extend(public);
     Ok(())
 }
 
-/// Returns those of the blocks that can be reached from the roots.
+/// Returns what can be reached from the roots through these blocks.
 fn below(shared: &Shared, mut pending: Vec<Cid>, blocks: &HashMap<Key, Home>) -> HashSet<Key> {
     let mut reader = HomeReader::new(shared);
     let mut found = HashSet::new();
     while let Some(cid) = pending.pop() {
         let key = Key::of(&cid);
-        if let Some(home) = blocks.get(&key)
-            && found.insert(key.clone())
+        if found.insert(key.clone())
+            && let Some(home) = blocks.get(&key)
             && let Ok(Some(data)) = reader.read(&key, home.clone())
         {
             pending.extend(stored_links(&cid, &data.into()).unwrap_or_default());

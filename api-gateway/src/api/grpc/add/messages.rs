@@ -94,6 +94,7 @@ fn pin_options(options: api::RootPinOptions) -> Result<(PinOptions, types::Kept)
         metadata: options.metadata,
         expire_at_seconds: options.expire_at_seconds.unwrap_or_default(),
         origins: options.origins,
+        private: options.private,
         ..types::PinOptions::default()
     };
     Ok((options.try_into()?, kept))

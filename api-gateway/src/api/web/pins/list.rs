@@ -5,6 +5,7 @@ use std::time::Duration;
 use maud::{Markup, html};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::phrases::{owners, pin_size};
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::pin::label;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
@@ -19,9 +20,11 @@ use super::copies::summary;
 use super::search::ORDERS;
 use super::search::{Search, Show};
 use crate::api::web::Web;
+use crate::api::web::choices::PRIVACY_FIELD;
 use crate::api::web::controls::{hidden, input, select, tag};
 use crate::api::web::layout::{Content, Pace, Section};
 use crate::api::web::picture::name_of;
+use crate::api::web::privacy;
 use crate::api::web::routes::ROOT;
 use crate::api::web::text::{count, sentence, short, time};
 use crate::api::web::visitor::Visitor;
@@ -96,6 +99,8 @@ fn filters(web: &Web, visitor: &Visitor, search: &Search) -> Result<Markup> {
         .collect();
     peers.sort_by(|one, other| one.1.cmp(&other.1));
     peers.insert(0, (String::new(), "any".to_owned()));
+    let privacies = [("", "any"), ("private", "private"), ("public", "public")];
+    let privacies = privacies.map(|(value, text)| (value.to_owned(), text.to_owned()));
     let orders = ORDERS.map(|(_, name, text)| (name.to_owned(), text.to_owned()));
     let peer = search.peer.map(|peer| peer.to_string()).unwrap_or_default();
     Ok(html! {
@@ -107,6 +112,7 @@ fn filters(web: &Web, visitor: &Visitor, search: &Search) -> Result<Markup> {
                 (select("On peer", "peer", &peers, &peer))
                 (input("Owner", "owner", &[("value", &search.owner), ("size", "8")]))
             }
+            (select("Readers", PRIVACY_FIELD, &privacies, search.privacy.map_or("", Privacy::name)))
             (input("At least", "larger", &[("value", &search.larger), ("size", "8"), ("placeholder", "1GB")]))
             (select("Sort by", "sort", &orders, search.order_name()))
             button { "Search" }
@@ -174,6 +180,7 @@ fn row(found: &FoundPin, now: Timestamp) -> Markup {
                 a href={ (ROOT) "pins/" (cid) } {
                     @if name.is_empty() { code { (short(&cid)) } } @else { (name) }
                 }
+                (privacy::lock(options.private()))
             }
             td.wide { code.soft title=(cid) { (short(&cid)) } }
             td { (tag(tone, &copies)) }

@@ -9,6 +9,8 @@ use pinfold_common::ids::{parse_cid, peer_from_bytes};
 use pinfold_common::model::phrases::copies;
 use pinfold_common::model::phrases::pin_size;
 use pinfold_common::model::pin::{self, PinMode};
+use pinfold_common::model::privacy::is_private;
+use pinfold_common::model::requests::Requests;
 
 use pinfold_common::model::status::{TrackerStatus, explanation};
 use pinfold_common::time::Timestamp;
@@ -27,6 +29,7 @@ use crate::api::web::choices::{copies_field, expiry_field, name_field};
 use crate::api::web::controls::{Tone, button, tag, token};
 use crate::api::web::files::{changes_page, files_page};
 use crate::api::web::layout::{Content, Pace, Section};
+use crate::api::web::privacy;
 use crate::api::web::routes::ROOT;
 use crate::api::web::text::{count, sentence, short, size, time};
 use crate::api::web::visitor::Visitor;
@@ -67,7 +70,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let now = Timestamp::now();
     let is_complete = peers.iter().all(|peer| status_of(peer) == TrackerStatus::Pinned);
     let markup = html! {
-        h1 { (title) }
+        h1 { (title) (privacy::lock(entry.as_ref().is_some_and(is_private))) }
         (address(&cid, entry.as_ref(), gateway.as_deref(), now))
         (announced(&announcements?, now))
         @match &entry {
@@ -139,7 +142,8 @@ async fn ask_peers(web: &Web, visitor: &Visitor, cid: &Cid) -> Result<Vec<PeerSt
 
 /// The CID, and buttons that open the content or copy a link.
 fn address(cid: &Cid, pin: Option<&types::Pin>, gateway: Option<&str>, now: Timestamp) -> Markup {
-    let link = gateway.map(|gateway| format!("{gateway}/ipfs/{cid}"));
+    let is_private = pin.is_some_and(is_private);
+    let link = gateway.filter(|_| !is_private).map(|gateway| format!("{gateway}/ipfs/{cid}"));
     let named_owners = pin.into_iter().flat_map(|pin| &pin.owners).filter(|owner| !owner.is_empty());
     let owners: Vec<String> = named_owners.map(|owner| pinfold_common::model::phrases::owner(owner)).collect();
     let owners = owners.join(", ");
@@ -153,7 +157,11 @@ fn address(cid: &Cid, pin: Option<&types::Pin>, gateway: Option<&str>, now: Time
         }
         div.actions {
             @if let Some(link) = &link { a.button href=(link) { "Open" } }
-            button type="button" data-copy=(link.unwrap_or_else(|| format!("ipfs://{cid}"))) hidden { "Copy link" }
+            @if is_private {
+                a.button href=(files_page(&cid.to_string())) { "Open" }
+            } @else {
+                button type="button" data-copy=(link.unwrap_or_else(|| format!("ipfs://{cid}"))) hidden { "Copy link" }
+            }
             button type="button" data-copy=(cid.to_string()) hidden { "Copy CID" }
         }
     }
@@ -269,6 +277,10 @@ fn details(
     let options = pin.options.clone().unwrap_or_default();
     let path = format!("{ROOT}pins/{cid}");
     let members = web.operations.storing_peers(&visitor.user);
+    let requests = Requests::without_labels(pin);
+    let requester = visitor.user.requester();
+    let own_request =
+        requests.owners().find(|request| pinfold_common::model::privacy::is_own(request, requester.as_ref()));
     let factors = (options.replication_factor_min, options.replication_factor_max);
     html! {
         section.card aria-labelledby="details" {
@@ -276,6 +288,8 @@ fn details(
             dl {
                 dt { "Size" }
                 dd { (pin_size(pin)) }
+                dt { "Readers" }
+                dd { @if is_private(pin) { "only after a login" } @else { "anybody" } }
                 dt { "Files" }
                 dd {
                     a href=(files_page(&cid.to_string())) { "Browse" }
@@ -315,6 +329,7 @@ fn details(
                     @if peers.iter().any(|peer| status_of(peer) != TrackerStatus::Pinned) {
                         (button(visitor, &format!("{path}/retry"), "Retry now", "", &[]))
                     }
+                    @if let Some(own) = own_request { (privacy::switch(visitor, &path, own.is_private())) }
                     a.button.danger href={ (path) "/remove" } { "Unpin…" }
                 }
             }

@@ -4,6 +4,7 @@
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pinfold_common::content_address::to_cid;
 use pinfold_common::ids::parse_peer_id;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_common::query::Query;
 use pinfold_common::size::parse_size;
@@ -12,6 +13,7 @@ use pinfold_proto::api::search_request::Order;
 use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::KeyValue;
 
+use crate::api::web::choices::{PRIVACY_FIELD, parse_privacy};
 use crate::operations::{NameMatch, SearchQuery, Shortage};
 
 /// Statuses of copies that a peer is fetching, or will fetch.
@@ -111,6 +113,7 @@ pub struct Search {
     pub owner: String,
     /// The minimum size, as the visitor has written it.
     pub larger: String,
+    pub privacy: Option<Privacy>,
     pub order: Order,
 }
 
@@ -141,7 +144,8 @@ impl Search {
         }
         let order = ORDERS.into_iter().find(|(_, name, _)| *name == query.get("sort"));
         let (order, ..) = order.ok_or_else(|| Error::invalid("sort: not one of the choices"))?;
-        Ok(Search { text, show, peer, until, owner, larger, order })
+        let privacy = parse_privacy(query.get(PRIVACY_FIELD))?;
+        Ok(Search { text, show, peer, until, owner, larger, privacy, order })
     }
 
     /// The CID, if the text is one.
@@ -159,6 +163,7 @@ impl Search {
             && self.peer.is_none()
             && self.owner.is_empty()
             && self.larger.is_empty()
+            && self.privacy.is_none()
     }
 
     /// The conditions of this search, except for [`Show::shortage`].
@@ -178,6 +183,8 @@ impl Search {
             owner: Some(self.owner.clone()).filter(|owner| !owner.is_empty()),
             min_bytes: parse_size(&self.larger).ok(),
             max_bytes: None,
+            privacy: self.privacy,
+            has_private_request: false,
             order: self.order,
         }
     }
@@ -193,6 +200,7 @@ impl Search {
             ("until", until),
             ("owner", self.owner.clone()),
             ("larger", self.larger.clone()),
+            (PRIVACY_FIELD, self.privacy.map_or("", Privacy::name).to_owned()),
             ("sort", self.order_name().to_owned()),
         ];
         all.into_iter().filter(|(_, value)| !value.is_empty()).collect()

@@ -155,6 +155,7 @@ pub(super) fn pin_of(request: PinRequest) -> Pin {
         file_name: String::new(),
         measured: false,
         size_bytes: 0,
+        asks_network: false,
     }
 }
 

@@ -190,8 +190,15 @@ impl TestCluster {
         let address = |at: usize| listeners[at].local_addr().unwrap().to_string();
         let rows = (0..3).map(|at| row(peers[at], address(at))).collect();
         let peerset = PeerSet { peers: rows, index: 1, ..PeerSet::default() };
-        let view =
-            View { peerset, leader: None, ready: true, not_ready_reason: String::new(), repair_bytes_per_second: 0 };
+        let view = View {
+            peerset,
+            leader: None,
+            ready: true,
+            not_ready_reason: String::new(),
+            repair_bytes_per_second: 0,
+            has_private: false,
+            has_had_private: false,
+        };
         let handle = PeersHandle::fixed(view);
         let (own_connector, own_consensus) = (address(0), address(3));
 

@@ -5,12 +5,14 @@ mod cid_file;
 mod pending;
 mod selection;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::stream;
 use indicatif::ProgressBar;
 use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::privacy;
 use pinfold_common::{Code, ids};
 use pinfold_proto::api::pin_many_reply::result::Result as Pinned;
 use pinfold_proto::{api, types};
@@ -30,6 +32,7 @@ pub use selection::{Chosen, Selection};
 /// name and metadata.
 pub const BATCH_PINS: usize = 250;
 const PARALLEL_STEPS: usize = 16;
+const MAX_PRIVACY_NOTES: usize = 20;
 /// How long a request is repeated while the cluster is unavailable, for example during the election of a leader.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -103,6 +106,8 @@ pub struct Bulk<'a> {
     missing: u64,
     /// Pins whose request has no result yet.
     pending: u64,
+    /// What the cluster has said about the privacy of the pins.
+    privacy_notes: BTreeSet<String>,
 }
 
 impl<'a> Bulk<'a> {
@@ -121,6 +126,7 @@ impl<'a> Bulk<'a> {
             failed: 0,
             missing: 0,
             pending: 0,
+            privacy_notes: BTreeSet::new(),
         }
     }
 
@@ -169,7 +175,12 @@ impl<'a> Bulk<'a> {
             async move { pins.pin_path(call).await }
         };
         match retrying(send).await {
-            Ok(reply) => self.accept(&reply.into_inner().pin.unwrap_or_default().cid),
+            Ok(reply) => {
+                let cid = reply.into_inner().pin.unwrap_or_default().cid;
+                self.accept(&cid)?;
+                let request = api::PinRequest { cid, ..call.request.unwrap_or_default() };
+                self.wait_for_privacy(&[request]).await
+            }
             Err(Failure::Api(error)) => self.refuse(&call.path, &error.message),
             Err(failure) => Err(failure),
         }
@@ -215,6 +226,20 @@ impl<'a> Bulk<'a> {
             }
         }
         self.show_progress();
+        self.wait_for_privacy(&call.requests).await
+    }
+
+    /// Waits until the peers obey those requests that state their privacy.
+    async fn wait_for_privacy(&mut self, requests: &[api::PinRequest]) -> Outcome {
+        let stating = requests.iter().filter(|request| request.private.is_some());
+        let cids: Vec<_> = stating.map(|request| ids::cid_from_bytes(&request.cid)).collect::<Result<_, _>>()?;
+        if cids.is_empty() {
+            return Ok(());
+        }
+
+        let report = self.client.wait_for_privacy(&cids).await?;
+        let room = MAX_PRIVACY_NOTES.saturating_sub(self.privacy_notes.len());
+        self.privacy_notes.extend(privacy::sentences(&report).into_iter().rev().take(room));
         Ok(())
     }
 
@@ -318,6 +343,7 @@ impl<'a> Bulk<'a> {
             Err(_) if !has_begun => return work,
             Ok(()) | Err(_) => {}
         }
+        self.privacy_notes.iter().for_each(output::note);
         output::note(self.summary(&work));
         work?;
         if self.failed + self.missing > 0 { Err(Failure::Exit(2)) } else { Ok(()) }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pinfold_base::Privacy;
 use pinfold_base::{Cid, PinMode};
 use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
@@ -106,7 +107,7 @@ impl Hold {
 
 enum Change {
     /// Writes the row, and adds links to it.
-    Save(Hold, Vec<Node>),
+    Save(Hold, Vec<Node>, Privacy),
     /// Writes those of the rows that exist and have not ended.
     Update(Vec<Hold>),
     End(Vec<u64>, Release),
@@ -116,17 +117,24 @@ enum Change {
 
 pub(super) struct Request {
     changes: Vec<Change>,
-    answer: oneshot::Sender<Result<()>>,
+    /// Receives whether the privacy of all blocks follows the changes already.
+    answer: oneshot::Sender<Result<bool>>,
 }
 
 impl Store {
     /// Holds the DAGs below `roots`, and returns the ID of the hold when it is on disk. It gets a new ID if it has none.
     /// The hold `replaced` ends in the same step.
-    pub async fn save_hold(&self, mut hold: Hold, roots: &[Cid], replaced: Option<&OpenHold>) -> Result<u64> {
+    pub async fn save_hold(
+        &self,
+        mut hold: Hold,
+        roots: &[Cid],
+        privacy: Privacy,
+        replaced: Option<&OpenHold>,
+    ) -> Result<u64> {
         hold.id = self.shared.open_holds.use_id(hold.id);
         let id = hold.id;
         let nodes = roots.iter().flat_map(|root| Node::roots(root, PinMode::Recursive)).collect();
-        let mut changes = vec![Change::Save(hold, nodes)];
+        let mut changes = vec![Change::Save(hold, nodes, privacy)];
         changes.extend(replaced.map(|open| Change::End(vec![open.id()], Release::Unwanted)));
         self.change_holds(changes).await?;
         if let Some(open) = replaced {
@@ -165,10 +173,15 @@ impl Store {
     }
 
     async fn change_holds(&self, changes: Vec<Change>) -> Result<()> {
+        let makes_public = changes.iter().any(|change| matches!(change, Change::Save(_, _, Privacy::Public)));
         let (answer, answered) = oneshot::channel();
         self.hold_changes.send(Request { changes, answer }).await.map_err(|_| closed())?;
-        answered.await.map_err(|_| closed())??;
-        self.shared.run("record an upload", self.shared.database.sync()).await
+        let has_privacy = answered.await.map_err(|_| closed())??;
+        self.shared.run("record an upload", self.shared.database.sync()).await?;
+        if makes_public && !has_privacy {
+            self.settle_privacy().await?;
+        }
+        Ok(())
     }
 
     /// Returns some of the holds in a stage whose IDs are above `after`, the oldest first.
@@ -231,7 +244,7 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Req
             for change in requests.iter().flat_map(|request| &request.changes) {
                 write(&shared, &mut writing, change).await?;
             }
-            shared.commit_unsynced(writing).await.map(drop)
+            Ok(shared.commit_unsynced(writing).await?.has_own_privacy)
         };
         let outcome = shared.run("record an upload", work).await;
         for request in requests.drain(..) {
@@ -242,9 +255,15 @@ pub(super) async fn write_all(shared: Arc<Shared>, mut queue: mpsc::Receiver<Req
 }
 
 /// Saves the hold of an upload that waits for the pin of its only root.
-pub(super) async fn save_waiting(shared: &Shared, writing: &mut Writing, id: u64, root: &Cid) -> sqlx::Result<()> {
+pub(super) async fn save_waiting(
+    shared: &Shared,
+    writing: &mut Writing,
+    id: u64,
+    root: &Cid,
+    privacy: Privacy,
+) -> sqlx::Result<()> {
     let hold = Hold { id: shared.open_holds.use_id(id), ..Hold::waiting(&[*root], shared.clock.time()) };
-    write(shared, writing, &Change::Save(hold, Node::roots(root, PinMode::Recursive))).await
+    write(shared, writing, &Change::Save(hold, Node::roots(root, PinMode::Recursive), privacy)).await
 }
 
 async fn write(shared: &Shared, writing: &mut Writing, change: &Change) -> sqlx::Result<()> {
@@ -258,10 +277,10 @@ async fn write(shared: &Shared, writing: &mut Writing, change: &Change) -> sqlx:
     const FORGET: &str = "DELETE FROM holds WHERE id IN (SELECT value FROM json_each(?))";
 
     match change {
-        Change::Save(hold, roots) => {
+        Change::Save(hold, roots, privacy) => {
             for_list(writing, SAVE, &json!([hold.to_json()]).to_string()).await?;
             let links: Vec<(i64, &Node)> = roots.iter().map(|root| (-hold.id.cast_signed(), root)).collect();
-            writing.link(&links).await?;
+            writing.link_holders(&links, *privacy).await?;
         }
         Change::Update(holds) => {
             let rows: Vec<_> = holds.iter().map(Hold::to_json).collect();

@@ -1,10 +1,12 @@
-//! Holds that last as long as their handles: those of running uploads, of collections and of purges.
+//! Holds that last as long as their handles: those of running uploads, of collections and of purges. They make
+//! nothing public.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use pinfold_base::Privacy;
 use pinfold_base::{Cid, PinMode};
 use sqlx::SqliteConnection;
 use tokio::sync::Notify;
@@ -132,7 +134,7 @@ impl Store {
         let links: Vec<_> = known.into_iter().map(|at| (-open.id, &nodes[at as usize])).collect();
         let work = async {
             let mut writing = self.shared.begin().await?;
-            writing.link(&links).await?;
+            writing.link_holders(&links, Privacy::Private).await?;
             self.shared.commit_unsynced(writing).await?;
             Ok(())
         };

@@ -3,13 +3,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use pinfold_base::Cid;
+use pinfold_base::Privacy;
 
 use super::{Change, Hold, OpenHold, Stage};
 use crate::Result;
-use crate::graph::list;
-use crate::key::Key;
-use crate::lookup::{block_id, key_list};
+
 use crate::store::Store;
 
 /// Seconds of running time for which an upload is kept after its last use.
@@ -64,6 +62,13 @@ impl Store {
             let page = self.holds_after(Stage::Unfinished, after).await?;
             let Some(last) = page.last() else { return Ok(()) };
             after = last.id;
+            // Format 3 has hidden these blocks in another way.
+            if !self.shared.options.is_read_only
+                && let Err(error) =
+                    self.set_privacy(&Vec::from_iter(page.iter().map(|hold| hold.id)), Privacy::Private).await
+            {
+                tracing::warn!(%error, "cannot hide the blocks of unfinished uploads");
+            }
             for Hold { id, since, number, note, .. } in page {
                 let hold = self.shared.open_holds.open(id);
                 let upload = Upload { hold, used_at: since, saved_at: Some(since), reservation: number };
@@ -96,7 +101,7 @@ impl Store {
             (upload.hold.clone(), upload.saved_at.is_none().then(|| upload.row(key)))
         };
         if let Some(row) = unsaved {
-            self.change_holds(vec![Change::Save(row, Vec::new())]).await?;
+            self.change_holds(vec![Change::Save(row, Vec::new(), Privacy::Private)]).await?;
             let is_ended = {
                 let mut uploads = self.shared.uploads.lock();
                 let upload = uploads.get_mut(key).filter(|upload| upload.hold.id == hold.id);
@@ -167,29 +172,5 @@ impl Store {
             self.save_running_time().await?;
         }
         Ok(())
-    }
-
-    /// Returns for each block whether only unfinished uploads hold it.
-    pub async fn unfinished(&self, cids: &[Cid]) -> Result<Vec<bool>> {
-        let ids: Vec<i64> = self.shared.uploads.lock().values().map(|upload| upload.hold.id).collect();
-        let mut found = vec![false; cids.len()];
-        if ids.is_empty() {
-            return Ok(found);
-        }
-        let query = concat!("SELECT j.key, n.id FROM json_each(?1) j CROSS JOIN blocks b ON b.id = ", block_id!("j.value"), "
-            CROSS JOIN nodes n ON n.id BETWEEN b.id * 8 AND b.id * 8 + 7 WHERE n.lease IN (SELECT value FROM json_each(?2))");
-        let query = sqlx::query_as(query).bind(key_list(cids.iter().map(Key::of))).bind(list(&ids));
-        let uploaded: Vec<(u32, i64)> =
-            self.shared.run("find uploaded blocks", query.fetch_all(&self.shared.database.readers)).await?;
-        if uploaded.is_empty() {
-            return Ok(found);
-        }
-
-        let holders = self.holders_of_nodes(uploaded.iter().map(|(_, node)| Some(*node)).collect()).await?;
-        let has_others = holders.reached_from(|holder| !ids.contains(&holder));
-        for ((position, _), has_others) in uploaded.into_iter().zip(has_others) {
-            found[position as usize] = !has_others && !holders.is_partial;
-        }
-        Ok(found)
     }
 }

@@ -38,12 +38,12 @@ async fn a_long_chain_survives_a_crash_while_it_changes_its_pin() {
     }
     blocks.reverse();
     store.enqueue(blocks.clone(), None).await.unwrap().on_disk().await.unwrap();
-    store.pin_started(blocks[0].cid(), PinMode::Recursive).await.unwrap();
+    store.pin_started(blocks[0].cid(), PinMode::Recursive, Exposure::All).await.unwrap();
     let image = crash_image(&store).await;
     let store = open(&image).await;
     assert_eq!(collect(&store, Cutoff::Age(0)).await, 0);
     store.pin_removed(blocks[0].cid()).await.unwrap();
-    store.pin_started(blocks[1].cid(), PinMode::Recursive).await.unwrap();
+    store.pin_started(blocks[1].cid(), PinMode::Recursive, Exposure::All).await.unwrap();
     assert_eq!(collect(&store, Cutoff::Age(0)).await, 1);
     assert_eq!(store.usage().blocks, 5000);
 }
@@ -68,7 +68,7 @@ async fn removed_content_waits_and_is_hidden_but_failed_uploads_and_purged_conte
         async |block: &Verified| store.get_run(&[*block.cid()], Reader::Stranger).await.unwrap()[0].is_some();
     assert!(!is_served(&removed[1]).await && !is_served(&removed[2]).await && is_served(&unpinned[1]).await);
     assert_eq!(count_intact(&store, &removed).await, removed.len());
-    store.pin_started(removed[0].cid(), PinMode::Recursive).await.unwrap();
+    store.pin_started(removed[0].cid(), PinMode::Recursive, Exposure::All).await.unwrap();
     assert!(is_served(&removed[1]).await);
     assert_eq!(collect(&store, Cutoff::Age(0)).await, unpinned.len());
 }

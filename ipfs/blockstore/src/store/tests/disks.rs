@@ -68,7 +68,7 @@ fn dag(number: u64) -> Vec<Verified> {
 /// Pins a DAG as a fetch does, in several steps.
 async fn fetch(store: &Store, blocks: &[Verified]) {
     let root = blocks[0].cid();
-    store.pin_started(root, PinMode::Recursive).await.unwrap();
+    store.pin_started(root, PinMode::Recursive, Exposure::All).await.unwrap();
     for step in blocks.chunks(2) {
         store.enqueue_for(step.to_vec(), root).await.unwrap().on_disk().await.unwrap();
     }

@@ -84,7 +84,7 @@ async fn a_pin_is_finished_at_once_only_if_its_dag_is_whole() {
     store.enqueue(garbage.clone(), None).await.unwrap().on_disk().await.unwrap();
 
     for (blocks, is_finished) in [(whole, true), (partial, false), (garbage, false)] {
-        assert_eq!(store.try_pin(blocks[0].cid(), PinMode::Recursive).await.unwrap(), is_finished);
+        assert_eq!(store.try_pin(blocks[0].cid(), PinMode::Recursive, Exposure::All).await.unwrap(), is_finished);
         let row = store.pin(blocks[0].cid()).await.unwrap().unwrap();
         assert_eq!((row.pinned.is_some(), row.pinning.is_some()), (is_finished, !is_finished));
     }

@@ -10,6 +10,7 @@ mod holds;
 mod model;
 mod packs;
 mod power_cuts;
+mod privacy;
 mod rebuild;
 mod replay;
 mod uploads;
@@ -24,10 +25,10 @@ use std::time::Duration;
 use ipfs_unixfs::{HashFunction, Verified, codec};
 use pinfold_base::shutdown::Shutdown;
 use pinfold_base::worker::Worker;
-use pinfold_base::{Cid, PinMode};
+use pinfold_base::{Cid, Exposure, PinMode, Privacy};
 use tempfile::TempDir;
 
-use super::{Cutoff, Hold, Lane, OpenHold, Options, Rescued, Stage, Store, homes};
+use super::{Cutoff, Hold, Lane, OpenHold, Options, Reader, Rescued, Stage, Store, homes};
 use crate::disks::Predecessors;
 use crate::files::BlockFiles;
 use crate::key::{Key, function_number};
@@ -87,7 +88,7 @@ fn tree(first: u32, leaves: u32) -> Vec<Verified> {
 
 /// Stores a DAG whose root is the first block, and pins it.
 async fn pin(store: &Store, blocks: &[Verified]) {
-    store.pin_started(blocks[0].cid(), PinMode::Recursive).await.unwrap();
+    store.pin_started(blocks[0].cid(), PinMode::Recursive, Exposure::All).await.unwrap();
     store.enqueue(blocks.to_vec(), None).await.unwrap().on_disk().await.unwrap();
     assert!(store.pin_done(blocks[0].cid(), PinMode::Recursive).await.unwrap());
 }
@@ -102,7 +103,7 @@ async fn upload(store: &Store, blocks: &[Verified], stage: Stage) -> u64 {
     put(store, blocks, &open).await;
     let bytes = blocks.iter().map(|block| block.data().len() as u64).sum();
     let hold = Hold { stage, bytes, is_kept: true, is_closed: true, ..Hold::default() };
-    store.save_hold(hold, &store.tops(open.id()).await.unwrap(), Some(&open)).await.unwrap()
+    store.save_hold(hold, &store.tops(open.id()).await.unwrap(), Privacy::Public, Some(&open)).await.unwrap()
 }
 
 async fn collect(store: &Store, cutoff: Cutoff) -> usize {
@@ -241,7 +242,7 @@ async fn pin_each(store: &Store, blocks: &[Verified]) {
     let mut pinning = tokio::task::JoinSet::new();
     for cid in blocks.iter().map(|block| *block.cid()) {
         let store = store.clone();
-        pinning.spawn(async move { assert!(store.try_pin(&cid, PinMode::Recursive).await.unwrap()) });
+        pinning.spawn(async move { assert!(store.try_pin(&cid, PinMode::Recursive, Exposure::All).await.unwrap()) });
     }
     pinning.join_all().await;
 }

@@ -34,7 +34,9 @@ enum Step {
     Pin {
         root: usize,
         is_direct: bool,
+        exposure: Exposure,
     },
+    Expose(usize, Exposure),
     Unpin(usize),
     Collect {
         limit: u32,
@@ -58,12 +60,15 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let (block, hold) = (|| 0..BLOCKS, || 0..HOLDS);
+    let exposure = || prop_oneof![Just(Exposure::All), Just(Exposure::Root), Just(Exposure::Nothing)];
     prop_oneof![
         8 => (prop::collection::vec(block(), 1..8), prop::option::of(hold()), 0..2_usize)
             .prop_map(|(blocks, hold, disk)| Step::Put { blocks, hold, disk }),
         1 => (block(), hold()).prop_map(|(root, hold)| Step::Hold { root, hold }),
         3 => (hold(), any::<bool>()).prop_map(|(hold, is_finished)| Step::EndHold { hold, is_finished }),
-        4 => (block(), prop::bool::weighted(0.2)).prop_map(|(root, is_direct)| Step::Pin { root, is_direct }),
+        4 => (block(), prop::bool::weighted(0.2), exposure())
+            .prop_map(|(root, is_direct, exposure)| Step::Pin { root, is_direct, exposure }),
+        4 => (block(), exposure()).prop_map(|(root, exposure)| Step::Expose(root, exposure)),
         4 => block().prop_map(Step::Unpin),
         4 => prop_oneof![Just(1), Just(100)].prop_map(|limit| Step::Collect { limit }),
         2 => (block(), any::<bool>()).prop_map(|(block, is_deleted)| Step::Damage { block, is_deleted }),
@@ -90,6 +95,9 @@ struct Model {
     away: BTreeSet<usize>,
     given_up: BTreeSet<usize>,
     pins: BTreeMap<usize, PinMode>,
+    exposures: BTreeMap<usize, Exposure>,
+    /// The garbage that has been private when it was last needed, or has never been needed.
+    hidden: BTreeSet<usize>,
     held: [BTreeSet<usize>; HOLDS],
 }
 
@@ -119,6 +127,27 @@ impl Model {
         &self.stored - &needed.collect()
     }
 
+    fn public(&self) -> BTreeSet<usize> {
+        let public = self.pins.iter().flat_map(|(root, mode)| match self.exposures[root] {
+            Exposure::All => self.below(*root, *mode),
+            Exposure::Root => BTreeSet::from([*root]),
+            Exposure::Nothing => BTreeSet::new(),
+        });
+        public.collect()
+    }
+
+    /// Strangers get what public pins lead to, nothing else that is needed, and no garbage that was private.
+    async fn compare_privacy(&mut self, store: &Store, cids: &[Cid], usable: &BTreeSet<usize>) {
+        let public = self.public();
+        let needed = &self.stored - &self.garbage();
+        self.hidden = &(&self.hidden | &needed) - &public;
+        for at in usable - &self.damaged {
+            let is_served = store.get_run(&cids[at..=at], Reader::LateStranger).await.unwrap()[0].is_some();
+            assert!(!is_served || !self.hidden.contains(&at), "block {at} is exposed");
+            assert!(is_served || !public.contains(&at), "block {at} is hidden");
+        }
+    }
+
     fn bytes(&self, blocks: &BTreeSet<usize>) -> u64 {
         blocks.iter().map(|at| self.blocks[*at].data().len() as u64).sum()
     }
@@ -140,6 +169,7 @@ impl Model {
         let gone = &self.away | &self.given_up;
         self.reported.extend((&self.damaged - &gone).into_iter().filter(|at| presences[*at] == Presence::Damaged));
         let usable = &(&self.stored - &self.reported) - &gone;
+        self.compare_privacy(store, &cids, &usable).await;
         for (at, presence) in presences.into_iter().enumerate() {
             assert_eq!(presence == Presence::Absent, !self.stored.contains(&at), "block {at}");
             assert_eq!(presence == Presence::Damaged, self.stored.contains(&at) && !usable.contains(&at), "block {at}");
@@ -270,11 +300,18 @@ async fn run(mut model: Model, steps: Vec<Step>, has_two_disks: bool) {
                 }
                 model.held[hold].clear();
             }
-            Step::Pin { root, is_direct } => {
+            Step::Pin { root, is_direct, exposure } => {
                 let mode = if is_direct { PinMode::Direct } else { PinMode::Recursive };
-                store.pin_started(model.cid(root), mode).await.unwrap();
+                store.pin_started(model.cid(root), mode, exposure).await.unwrap();
+                if !model.pins.contains_key(&root) {
+                    model.exposures.insert(root, exposure);
+                }
                 assert!(store.pin_done(model.cid(root), mode).await.unwrap());
                 model.pins.entry(root).and_modify(|old| *old = if is_direct { *old } else { mode }).or_insert(mode);
+            }
+            Step::Expose(root, exposure) => {
+                store.set_exposure(model.cid(root), exposure).await.unwrap();
+                model.exposures.insert(root, exposure);
             }
             Step::Unpin(root) => {
                 store.pin_removed(model.cid(root)).await.unwrap();

@@ -185,7 +185,7 @@ async fn what_a_rebuild_cannot_read_goes_when_no_pin_lacks_a_block() {
     damage_header(&store, &lost[0]).await;
     let (image, store) = rebuilt(&store).await;
     pin(&store, &kept).await;
-    store.pin_started(lost[0].cid(), PinMode::Recursive).await.unwrap();
+    store.pin_started(lost[0].cid(), PinMode::Recursive, Exposure::All).await.unwrap();
 
     for is_lacking in [true, false] {
         assert!(store.has_rescued().await.unwrap());

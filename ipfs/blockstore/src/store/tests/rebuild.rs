@@ -141,7 +141,7 @@ async fn a_wrong_value_in_the_index_makes_nothing_overwrite_or_delete_another_bl
             let folder = tempfile::tempdir().unwrap();
             let store = open(&folder).await;
             let blocks = [leaf(0, 5000), leaf(1, 5000)];
-            store.pin_started(blocks[0].cid(), PinMode::Recursive).await.unwrap();
+            store.pin_started(blocks[0].cid(), PinMode::Recursive, Exposure::All).await.unwrap();
             store.enqueue(blocks.to_vec(), None).await.unwrap().on_disk().await.unwrap();
             if format == Format::RowsAndFiles {
                 make_old(&store, &blocks).await;

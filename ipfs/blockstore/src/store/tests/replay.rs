@@ -8,7 +8,7 @@ async fn after_power_cut(blocks: &[Verified]) -> (TempDir, u64) {
     let store = open(&folder).await;
     store.enqueue(blocks[1..2].to_vec(), None).await.unwrap().on_disk().await.unwrap();
     let image = crash_image(&store).await;
-    let hold = store.put_finished(blocks.to_vec(), blocks[0].cid()).await.unwrap();
+    let hold = store.put_finished(blocks.to_vec(), blocks[0].cid(), Privacy::Public).await.unwrap();
     for pack in pack_files(folder.path()) {
         fs::copy(&pack, image.path().join(PACKS).join(pack.file_name().unwrap())).unwrap();
     }
@@ -50,7 +50,7 @@ async fn the_hold_of_a_failed_upload_is_not_replayed_by_its_own_process() {
     let blocks = tree(0, 3);
     let refuse = "CREATE TRIGGER refuse BEFORE INSERT ON holds BEGIN SELECT raise(ABORT, 'no space'); END";
     sqlx::query(refuse).execute(&store.shared.database.writer).await.unwrap();
-    store.put_finished(blocks.clone(), blocks[0].cid()).await.unwrap_err();
+    store.put_finished(blocks.clone(), blocks[0].cid(), Privacy::Public).await.unwrap_err();
     sqlx::query("DROP TRIGGER refuse").execute(&store.shared.database.writer).await.unwrap();
 
     tidy(&store).await;

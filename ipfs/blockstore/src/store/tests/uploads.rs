@@ -52,7 +52,10 @@ async fn strangers_get_no_block_of_a_small_upload_that_its_root_does_not_lead_to
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder).await;
     let (blocks, stray) = (tree(0, 1), leaf(9, 100));
-    store.put_finished([&blocks[..], std::slice::from_ref(&stray)].concat(), blocks[0].cid()).await.unwrap();
+    store
+        .put_finished([&blocks[..], std::slice::from_ref(&stray)].concat(), blocks[0].cid(), Privacy::Public)
+        .await
+        .unwrap();
 
     let served = store.get_run(&[*blocks[1].cid(), *stray.cid()], crate::store::Reader::Stranger).await.unwrap();
 

@@ -84,7 +84,7 @@ impl History {
             Step::Pin(dag) => {
                 self.promises.retain(|known, promise| *known != dag || *promise != Promise::Purged);
                 let blocks = &self.dags[dag];
-                store.pin_started(blocks[0].cid(), PinMode::Recursive).await?;
+                store.pin_started(blocks[0].cid(), PinMode::Recursive, Exposure::All).await?;
                 store.enqueue(blocks.clone(), None).await?.on_disk().await?;
                 assert!(store.pin_done(blocks[0].cid(), PinMode::Recursive).await?);
                 Ok(Some((dag, Promise::Pinned)))
@@ -94,12 +94,20 @@ impl History {
                 let (blocks, open) = (&self.dags[dag], store.open_hold());
                 store.enqueue(blocks.clone(), Some(&open)).await?.on_disk().await?;
                 let roots = [*blocks[0].cid()];
-                Ok(Some((dag, Promise::Held(store.save_hold(Hold::waiting(&roots, 0), &roots, Some(&open)).await?))))
+                Ok(Some((
+                    dag,
+                    Promise::Held(
+                        store.save_hold(Hold::waiting(&roots, 0), &roots, Privacy::Public, Some(&open)).await?,
+                    ),
+                )))
             }
             Step::SmallUpload(dag) => {
                 self.promises.retain(|known, promise| *known != dag || *promise != Promise::Purged);
                 let blocks = &self.dags[dag];
-                Ok(Some((dag, Promise::Held(store.put_finished(blocks.clone(), blocks[0].cid()).await?))))
+                Ok(Some((
+                    dag,
+                    Promise::Held(store.put_finished(blocks.clone(), blocks[0].cid(), Privacy::Public).await?),
+                )))
             }
             Step::Remove(dag) => self.remove(store, dag).await.map(|()| None),
             Step::Purge(dag) => {

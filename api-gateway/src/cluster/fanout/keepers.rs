@@ -1,0 +1,42 @@
+//! Asks the peers which pins and uploads have a block.
+
+use futures::future::join_all;
+use pinfold_proto::connector::KeepersCall;
+
+use super::Patience;
+use crate::cluster::Cluster;
+
+#[derive(Default)]
+pub struct Keepers {
+    /// The CIDs of some of the pins.
+    pub pins: Vec<Vec<u8>>,
+    pub has_uploads: bool,
+    /// The IDs of the peers that have not answered.
+    pub silent: Vec<Vec<u8>>,
+}
+
+impl Keepers {
+    pub fn exist(&self) -> bool {
+        self.has_uploads || !self.pins.is_empty()
+    }
+}
+
+pub async fn keepers(cluster: &Cluster, call: &KeepersCall) -> Keepers {
+    let view = cluster.view();
+    let asked = view.peerset.storing().map(|peer| async move {
+        let mut holdings = cluster.streams().holdings(peer);
+        let request = holdings.keepers(call.clone());
+        cluster.silent_peers.ask(&peer.peer_id, Patience::Short, "find what keeps the content", request).await
+    });
+    let mut all = Keepers::default();
+    for (peer, reply) in view.peerset.storing().zip(join_all(asked).await) {
+        match reply {
+            Ok(reply) => {
+                all.pins.extend(reply.pins);
+                all.has_uploads |= !reply.uploads.is_empty();
+            }
+            Err(_) => all.silent.push(peer.peer_id.to_bytes()),
+        }
+    }
+    all
+}

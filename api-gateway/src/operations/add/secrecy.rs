@@ -1,0 +1,56 @@
+//! The privacy of an upload. Its blocks are private while it runs, so the decision can wait for its roots.
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use pinfold_common::Result;
+use pinfold_common::ids::Cid;
+use pinfold_common::model::pin::{Exposure, Privacy};
+use pinfold_common::model::privacy::{exposure, has_private_request};
+
+use super::{AddContext, AddParams};
+
+/// Number of roots whose privacy is looked up at the same time.
+const PARALLEL_LOOK_UPS: usize = 16;
+
+/// Whether an upload is known to be private before its first block.
+pub(super) fn is_private(context: &AddContext, params: &AddParams) -> bool {
+    if !params.saved.is_empty() {
+        return params.saved.values().any(has_private_request);
+    }
+    let user = context.requester.as_ref().map_or("", |requester| &requester.user);
+    let operations = context.operations.as_ref().filter(|_| params.holder.is_none());
+    let default = || operations.map(|operations| operations.default_privacy(user));
+    params.pin.privacy.or_else(default).is_some_and(Privacy::is_private)
+}
+
+/// Whether an upload can turn out to be private.
+pub(super) fn may_be_private(context: &AddContext, params: &AddParams) -> bool {
+    let may_inherit =
+        params.pin.privacy.is_none() && context.operations.iter().any(|operations| operations.has_had_private());
+    may_inherit || is_private(context, params)
+}
+
+/// Returns the privacy of each root. Each comes with its file name.
+pub(super) async fn of_roots(
+    context: &AddContext,
+    params: &AddParams,
+    roots: Vec<(Cid, String)>,
+) -> Result<Vec<Privacy>> {
+    let decisions = stream::iter(roots).map(|(root, file_name)| of_root(context, params, root, file_name));
+    decisions.buffered(PARALLEL_LOOK_UPS).try_collect().await
+}
+
+async fn of_root(context: &AddContext, params: &AddParams, root: Cid, file_name: String) -> Result<Privacy> {
+    let Some(operations) = &context.operations else { return Ok(params.pin.privacy.unwrap_or_default()) };
+    if let Some(saved) = params.saved.get(&root) {
+        return Ok(Privacy::of(exposure(saved) != Exposure::All || operations.is_hidden(&root).await?));
+    }
+    match params.pin.privacy {
+        // An upload with a link leaves an existing request as it is.
+        Some(Privacy::Public) if params.link.is_some() => Ok(Privacy::of(operations.is_hidden(&root).await?)),
+        Some(stated) => Ok(stated),
+        None => {
+            let labels = [params.pin.name.as_str(), &file_name];
+            operations.privacy_of_upload(context.requester.as_ref(), params.holder.as_ref(), &root, labels).await
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Decides the privacy of requests that do not state it. Nothing becomes public by omission.
+//!
+//! The leader has the last word about a pin, because only it knows the newest state of that pin. Everything else is
+//! looked up here, and only in clusters that have had private content.
+
+use std::time::{Duration, Instant};
+
+use pinfold_common::content_address::other_version;
+
+use pinfold_common::ids::Cid;
+use pinfold_common::model::names::pinned;
+use pinfold_common::model::pin::{Exposure, PinRequest, Privacy};
+use pinfold_common::model::privacy;
+use pinfold_common::model::viewer::Viewer;
+use pinfold_common::{Error, Result};
+use pinfold_proto::connector::KeepersCall;
+use pinfold_proto::consensus::Consistency;
+use pinfold_proto::types::{DefaultPrivacy, Name, Pin, PublishName, Requester};
+
+use super::Operations;
+use crate::auth::User;
+use crate::cluster::fanout::keepers;
+use crate::cluster::private_cids::removals;
+use crate::index::NameMatch;
+use crate::index::Query;
+
+/// Time for which requests share one search for private pins on silent peers.
+const OUTAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
+
+#[derive(PartialEq)]
+struct Outage {
+    silent: Vec<Vec<u8>>,
+    /// Whose pins count. `None`: those of all users.
+    tenant: Option<String>,
+}
+
+pub(super) struct CheckedOutage {
+    outage: Outage,
+    checked: Instant,
+    hides_private: bool,
+}
+
+impl Operations {
+    /// The privacy of a user's new content, if nothing else decides it.
+    pub fn default_privacy(&self, user: &str) -> Privacy {
+        let directory = self.accounts.current();
+        let account = directory.iter().flat_map(|known| &known.accounts.users).find(|account| account.name == user);
+        match account.map(|account| account.default_privacy()) {
+            Some(DefaultPrivacy::Public) => Privacy::Public,
+            Some(DefaultPrivacy::Private) => Privacy::Private,
+            Some(DefaultPrivacy::OfCluster) | None => self.default_privacy,
+        }
+    }
+
+    pub(super) fn has_had_private(&self) -> bool {
+        self.cluster.view().has_had_private
+    }
+
+    async fn existing(&self, cid: &Cid) -> Result<Option<Pin>> {
+        Ok(self.cluster.get(cid.to_bytes(), Consistency::Local).await?.pin)
+    }
+
+    /// Completes a request that only names a CID.
+    pub(super) async fn inherit_privacy(&self, mut request: PinRequest) -> Result<PinRequest> {
+        let requester = request.requester.as_ref();
+        request.default_privacy = self.default_privacy(user_of(requester));
+        if !self.has_had_private() {
+            return Ok(request);
+        }
+        if let Some(stated) = request.options.privacy {
+            request.is_known =
+                stated.is_private() && self.is_within_private(requester, &request.cid).await.unwrap_or(false);
+            return Ok(request);
+        }
+        let existing = self.existing(&request.cid).await?;
+        if existing.is_some_and(|pin| privacy::inherited(&pin, requester).is_some()) {
+            return Ok(request);
+        }
+        if self.is_within_private(requester, &request.cid).await? {
+            request.default_privacy = Privacy::Private;
+            request.is_known = true;
+        } else if !request.default_privacy.is_private() {
+            let is_private = self.was_removed_in_private(requester, &request.cid).await?
+                || self.has_private_label(requester, &request.options.name).await?;
+            request.default_privacy = Privacy::of(is_private);
+        }
+        Ok(request)
+    }
+
+    /// The privacy that an upload of `user` gets if it does not state one. `holder` is the name for which it is a version.
+    pub(super) async fn privacy_of_upload(
+        &self,
+        user: Option<&Requester>,
+        holder: Option<&Requester>,
+        root: &Cid,
+        labels: [&str; 2],
+    ) -> Result<Privacy> {
+        let default = if holder.is_some() { Privacy::Public } else { self.default_privacy(user_of(user)) };
+        if !self.has_had_private() {
+            return Ok(default);
+        }
+        if let Some(inherited) = self.inherited_from_pin(holder.or(user), root).await? {
+            return Ok(inherited);
+        }
+
+        for label in labels.into_iter().filter(|_| holder.is_none()) {
+            if self.has_private_label(user, label).await? {
+                return Ok(Privacy::Private);
+            }
+        }
+        Ok(Privacy::of(default.is_private() || self.is_known_as_private(user, root).await?))
+    }
+
+    /// Whether the pin with this CID keeps some of its blocks from strangers.
+    pub(super) async fn is_hidden(&self, cid: &Cid) -> Result<bool> {
+        Ok(self.has_had_private()
+            && self.existing(cid).await?.is_some_and(|pin| privacy::exposure(&pin) != Exposure::All))
+    }
+
+    /// The privacy of the name that a deployment creates. Fails if the name exists, is public, and would make private
+    /// content public without being told so.
+    pub(super) async fn privacy_of_deployment(&self, user: &User, request: &PublishName) -> Result<Privacy> {
+        let default = self.default_privacy(user.name());
+        if !self.has_had_private() || request.settings.as_ref().is_some_and(|settings| settings.private.is_some()) {
+            return Ok(default);
+        }
+        let requester = user.requester();
+        let name = self.cluster.name(&request.name, false).await.ok();
+        let is_settled = |name: &Name| {
+            name.private
+                || pinned(name).any(|version| *version == *request.cid())
+                || name.versions.iter().any(|version| version.cid == request.cid)
+        };
+        let is_private = match pinfold_common::ids::optional_cid(&request.cid)? {
+            Some(root) if !name.as_ref().is_some_and(is_settled) => {
+                self.is_private_for(requester.as_ref(), &root).await?
+            }
+            Some(_) | None => false,
+        };
+        if name.is_none() {
+            let is_private = is_private || default.is_private();
+            return Ok(Privacy::of(is_private || self.has_private_label(requester.as_ref(), &request.name).await?));
+        }
+        if is_private {
+            return Err(Error::rejected(format!(
+                "nothing was published, because this content is private, and the name {} is public; say --public or \
+                 --private, which then applies to all versions",
+                request.name
+            )));
+        }
+        Ok(default)
+    }
+
+    async fn is_private_for(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
+        let inherited = self.inherited_from_pin(requester, cid).await?;
+        match inherited {
+            Some(privacy) => Ok(privacy.is_private() && self.is_hidden(cid).await?),
+            None => self.is_known_as_private(requester, cid).await,
+        }
+    }
+
+    async fn is_known_as_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
+        Ok(self.was_removed_in_private(requester, cid).await? || self.is_within_private(requester, cid).await?)
+    }
+
+    /// Whether the user's last removed request for this content was private.
+    async fn was_removed_in_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
+        let mut own = Vec::new();
+        for cid in [*cid].into_iter().chain(other_version(cid)) {
+            own.extend(removals(&self.cluster, cid.to_bytes(), Some(user_of(requester))).await?);
+        }
+        let last = own.into_iter().max_by_key(|removal| removal.index);
+        Ok(last.and_then(|removal| removal.pin).is_some_and(|pin| privacy::is_private(&pin)))
+    }
+
+    /// A pin under the other version of the CID has the same blocks.
+    async fn inherited_from_pin(&self, requester: Option<&Requester>, cid: &Cid) -> Result<Option<Privacy>> {
+        for cid in [*cid].into_iter().chain(other_version(cid)) {
+            if let Some(privacy) = self.existing(&cid).await?.and_then(|pin| privacy::inherited(&pin, requester)) {
+                return Ok(Some(privacy));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether a block belongs to pins or uploads that this user can see, and to no public one of these. Fails if only peers
+    /// that do not answer can tell.
+    pub(super) async fn is_within_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
+        let tenant = requester.filter(|requester| requester.is_tenant).map(|requester| requester.user.clone());
+        let call = KeepersCall { cid: cid.to_bytes(), user: tenant.clone(), only_public: false };
+        let all = keepers(&self.cluster, &call).await;
+        if all.exist() {
+            return Ok(!keepers(&self.cluster, &KeepersCall { only_public: true, ..call }).await.exist());
+        }
+
+        if !all.silent.is_empty() && self.has_private_only_on(Outage { silent: all.silent, tenant }).await? {
+            let why = "this content may be part of a private pin whose peers do not answer; try again, or say --private or --public";
+            return Err(Error::unavailable(why));
+        }
+        Ok(false)
+    }
+
+    /// Whether all copies of a private pin are on silent peers.
+    async fn has_private_only_on(&self, outage: Outage) -> Result<bool> {
+        let mut last = self.last_outage.lock().await;
+        if let Some(known) =
+            last.as_ref().filter(|known| known.outage == outage && known.checked.elapsed() < OUTAGE_CHECK_PAUSE)
+        {
+            return Ok(known.hides_private);
+        }
+
+        let viewer = outage.tenant.clone().map_or(Viewer::Anonymous, Viewer::Tenant);
+        let is_hidden = |pin: &Pin| {
+            let has_only_silent =
+                !pin.allocations.is_empty() && pin.allocations.iter().all(|peer| outage.silent.contains(peer));
+            has_only_silent && pin.stored && privacy::has_private_request(pin)
+        };
+        let hides_private = self.find_private(Query { viewer, ..Query::default() }, is_hidden).await? == Some(true);
+        *last = Some(CheckedOutage { outage, checked: Instant::now(), hides_private });
+        Ok(hides_private)
+    }
+
+    /// Whether the user has a private request with this name, or with no name and this file name.
+    async fn has_private_label(&self, requester: Option<&Requester>, label: &str) -> Result<bool> {
+        if label.is_empty() {
+            return Ok(false);
+        }
+        let user = user_of(requester);
+        let is_restricted = requester.is_some_and(|requester| !requester.is_admin);
+        let viewer = if is_restricted { Viewer::Tenant(user.to_owned()) } else { Viewer::User(user.to_owned()) };
+        let query = Query { names: vec![NameMatch::Whole(label.to_owned())], viewer, ..Query::default() };
+        let found = self.find_private(query, |pin| privacy::has_own_private(pin, requester, label)).await?;
+        let why = "this peer cannot tell now whether a pin with this name is private; try again, or say --private or --public";
+        found.ok_or_else(|| Error::unavailable(why))
+    }
+}
+
+fn user_of(requester: Option<&Requester>) -> &str {
+    requester.map_or("", |requester| &requester.user)
+}

@@ -1,0 +1,263 @@
+//! Makes the embedded node follow the privacy of pins and names. A new pin gets its privacy with its first attempt. This
+//! module passes on later changes, and hides what is left from the time when the content was public.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use ipfs_node::{EmbeddedNode, Reader, Seal};
+use pinfold_common::ids::{Cid, cid_from_bytes};
+use pinfold_common::model::names::NamesView;
+use pinfold_common::model::peerset::PeersHandle;
+use pinfold_common::model::pin::Exposure;
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
+use pinfold_common::{Code, Error};
+use pinfold_proto::connector::{PrivacyCall, PrivacyReply};
+use pinfold_proto::consensus::ReadNamesCall;
+use pinfold_proto::consensus::names_client::NamesClient;
+use pinfold_proto::ids::CidBytes;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::error::{ConnectorError, Result};
+use crate::network::equivalent_cids;
+use crate::node::KUBO_CANNOT_HIDE;
+use crate::tracker::Tracker;
+use crate::tracker::plan::item::Item;
+use crate::tracker::store::DueExposure;
+
+const PAGE: u32 = 256;
+/// After a start, strangers wait at most this long for the changes that this peer has missed.
+const CATCH_UP_DEADLINE: Duration = Duration::from_secs(3);
+/// Pause before a change is passed on again, after a failure or beside a running attempt.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Maximum time for which a caller waits until a large pin obeys.
+const WAIT_TIME: Duration = Duration::from_secs(2);
+const WAIT_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of nodes that one report looks at.
+const MAX_REPORTED_ROWS: u32 = 20_000;
+const CALL_DEADLINE: Duration = Duration::from_secs(5);
+
+/// All clones share their state.
+#[derive(Clone)]
+pub struct PrivacyFollower {
+    tracker: Tracker,
+    /// Locked while the node is told an exposure, so that an older one does not overtake a newer one.
+    turn: Arc<Mutex<()>>,
+}
+
+/// Fails as soon as the cluster has private content.
+pub async fn refuse_beside_kubo(peers: PeersHandle) -> pinfold_common::Result<()> {
+    match peers.subscribe().wait_for(|view| view.has_private).await {
+        Ok(_) => Err(Error::new(Code::Incompatible, KUBO_CANNOT_HIDE)),
+        Err(_) => Ok(()),
+    }
+}
+
+async fn follow_cluster(node: &EmbeddedNode, peers: PeersHandle) {
+    let mut views = peers.subscribe();
+    loop {
+        node.set_cluster_has_private(views.borrow_and_update().has_private);
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Whether a CID must not leave the cluster, as far as this peer knows.
+pub async fn is_private(tracker: &Tracker, cid: &Cid) -> Result<bool> {
+    let keys: Vec<CidBytes> = equivalent_cids(cid).map(CidBytes::from).collect();
+    if tracker.store.get(&keys).await?.values().any(|item| item.exposure() != Exposure::All) {
+        return Ok(true);
+    }
+    let Some(node) = tracker.node.embedded() else { return Ok(false) };
+    Ok(node.store().has_private(&[*cid]).await?)
+}
+
+impl PrivacyFollower {
+    pub fn new(tracker: Tracker) -> PrivacyFollower {
+        PrivacyFollower { tracker, turn: Arc::default() }
+    }
+
+    /// `interval` is that of the comparison of all pins.
+    pub async fn run(&self, node: &EmbeddedNode, names: NamesView, peers: PeersHandle, interval: Duration) {
+        tokio::join!(
+            self.follow_pins(node),
+            self.follow_names(node, names),
+            self.compare(node, peers.clone(), interval),
+            follow_cluster(node, peers)
+        );
+    }
+
+    async fn follow_pins(&self, node: &EmbeddedNode) {
+        // Without a leader, the peer serves what it knew to be public.
+        let _ = timeout(CATCH_UP_DEADLINE, self.tracker.catch_up()).await;
+        loop {
+            let passing = async {
+                let is_done = self.pass_on(node).await?;
+                if node.seal() != Seal::Open {
+                    node.store().finish_hiding().await?;
+                }
+                Ok::<_, ConnectorError>(is_done)
+            };
+            let passed = passing.await;
+            if let Err(error) = &passed
+                && node.seal() != Seal::Closed
+            {
+                tracing::error!(%error, "cannot record which blocks are private, so strangers get none from this disk");
+            }
+            node.set_seal(if passed.is_ok() { Seal::Open } else { Seal::Closed });
+            if passed.unwrap_or(false) {
+                self.tracker.store.exposure_changed().await;
+            } else {
+                let _ = timeout(RETRY_PAUSE, self.tracker.store.exposure_changed()).await;
+            }
+        }
+    }
+
+    /// Tells the node all changes. Returns false if some must be repeated, because an attempt may still create its pin
+    /// with the exposure from before.
+    async fn pass_on(&self, node: &EmbeddedNode) -> Result<bool> {
+        let mut is_done = true;
+        let mut after = 0;
+        loop {
+            let turn = self.turn.lock().await;
+            let page = self.tracker.store.due_exposures(after, PAGE).await?;
+            let Some(last) = page.last() else { return Ok(is_done) };
+            after = last.id;
+            let is_idle = |due: &&DueExposure| !self.tracker.queue.running().contains(&due.cid);
+            let finished: Vec<i64> = page.iter().filter(is_idle).map(|due| due.id).collect();
+            let changes = page.iter().filter_map(|due| Some((cid_from_bytes(&due.cid).ok()?, due.exposure)));
+            apply(node, changes.collect()).await?;
+            drop(turn);
+            is_done &= finished.len() == page.len();
+            is_done &= finished.is_empty() || self.tracker.store.forget_exposures(finished).await.is_ok();
+        }
+    }
+
+    /// The earlier versions of a name have no pins, but the disk may still have them.
+    async fn follow_names(&self, node: &EmbeddedNode, mut names: NamesView) {
+        let mut hidden: HashMap<String, u64> = HashMap::new();
+        loop {
+            let all = names.borrow_and_update().clone().unwrap_or_default();
+            hidden.retain(|label, _| all.iter().any(|name| name.private && name.name == *label));
+            let mut has_failed = false;
+            for name in all.iter().filter(|name| name.private) {
+                if hidden.get(&name.name) == Some(&name.revision) {
+                    continue;
+                }
+                match self.hide_versions(node, &name.name).await {
+                    Ok(()) => drop(hidden.insert(name.name.clone(), name.revision)),
+                    Err(error) => {
+                        tracing::debug!(%error, name = name.name, "cannot hide the versions of a name; retrying");
+                        has_failed = true;
+                    }
+                }
+            }
+            if has_failed {
+                sleep(RETRY_PAUSE).await;
+            } else if names.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn hide_versions(&self, node: &EmbeddedNode, label: &str) -> Result<()> {
+        let mut client = NamesClient::new(self.tracker.consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let request = ReadNamesCall { name: label.to_owned(), ..ReadNamesCall::default() };
+        let names = call("read the name", CALL_DEADLINE, client.read(request)).await?.names;
+        let versions = names.iter().filter(|name| name.private).flat_map(|name| &name.versions);
+        let roots: Vec<Cid> = versions.filter_map(|version| cid_from_bytes(&version.cid).ok()).collect();
+        Ok(node.store().hide(&roots).await?)
+    }
+
+    /// The store may be another one than that which was told, for example a copy from last week.
+    async fn compare(&self, node: &EmbeddedNode, peers: PeersHandle, interval: Duration) {
+        let mut may_differ = true;
+        loop {
+            if !may_differ && !peers.current().has_private {
+                sleep(interval).await;
+            } else if self.tracker.catch_up().await
+                && let Ok(has_private) = self.compare_pins(node).await
+            {
+                may_differ = has_private;
+                sleep(interval).await;
+            } else {
+                sleep(CATCH_UP_DEADLINE).await;
+            }
+        }
+    }
+
+    /// Returns whether the node has a private pin.
+    async fn compare_pins(&self, node: &EmbeddedNode) -> Result<bool> {
+        let mut has_private = false;
+        let mut after = None;
+        loop {
+            let _turn = self.turn.lock().await;
+            let pins = node.store().pins_after(after.as_ref(), PAGE).await?;
+            let Some(last) = pins.last() else { return Ok(has_private) };
+            after = Some(last.cid);
+            let items = self.tracker.store.get(&Vec::from_iter(pins.iter().map(|pin| pin.cid.into()))).await?;
+            let mut changes = Vec::new();
+            for pin in pins {
+                has_private |= pin.exposure != Exposure::All;
+                let exposure = items.get(&pin.cid.into()).filter(|item| !item.pin.is_empty()).map(Item::exposure);
+                if let Some(exposure) = exposure.filter(|exposure| *exposure != pin.exposure) {
+                    changes.push((pin.cid, exposure));
+                }
+            }
+            apply(node, changes).await?;
+        }
+    }
+
+    pub async fn report(&self, request: PrivacyCall) -> Result<PrivacyReply> {
+        let roots: Vec<Cid> = request.roots.iter().map(|root| cid_from_bytes(root)).collect::<Result<_, _>>()?;
+        self.tracker.wait_for_index(request.min_index).await;
+        if *self.tracker.store.position().borrow() < request.min_index {
+            return Err(Error::unavailable("this peer has not got the change yet").into());
+        }
+        let Some(node) = self.tracker.node.embedded() else {
+            return Ok(PrivacyReply { obeys: true, ..PrivacyReply::default() });
+        };
+        self.pass_on(node).await?;
+        let deadline = Instant::now() + WAIT_TIME;
+        loop {
+            let reply = describe(node, &roots).await?;
+            if reply.obeys || Instant::now() >= deadline {
+                node.forget_fetched_blocks();
+                return Ok(reply);
+            }
+            sleep(WAIT_PAUSE).await;
+        }
+    }
+}
+
+/// Writes nothing if the node obeys already, or has nothing of the content.
+async fn apply(node: &EmbeddedNode, changes: Vec<(Cid, Exposure)>) -> Result<()> {
+    let store = node.store();
+    let hidden: Vec<Cid> =
+        changes.iter().filter(|(_, exposure)| *exposure != Exposure::All).map(|(cid, _)| *cid).collect();
+    if !hidden.is_empty() {
+        node.forget_fetched_blocks();
+    }
+    let change = async |(cid, exposure): (Cid, Exposure)| match store.pin(&cid).await? {
+        Some(pin) if pin.exposure != exposure => store.set_exposure(&cid, exposure).await,
+        Some(_) | None => Ok(()),
+    };
+    try_join_all(changes.into_iter().map(change)).await?;
+    Ok(store.hide(&hidden).await?)
+}
+
+async fn describe(node: &EmbeddedNode, roots: &[Cid]) -> Result<PrivacyReply> {
+    let mut reply = PrivacyReply { obeys: true, ..PrivacyReply::default() };
+    let max_rows = MAX_REPORTED_ROWS / roots.len().max(1) as u32;
+    for root in roots {
+        let part = node.store().public_part(root, max_rows).await?;
+        reply.obeys &= part.is_settled;
+        reply.public_blocks += part.blocks;
+    }
+    reply.has_public_root = node.needed(roots, Reader::Stranger).await?.iter().any(|(_, size)| size.is_some());
+    reply.has_private_root = node.store().has_private(roots).await?;
+    Ok(reply)
+}

@@ -1,0 +1,64 @@
+//! What strangers get of uploads and garbage, and after the index was lost. The model covers pins.
+
+use super::*;
+
+async fn count_public(store: &Store, blocks: &[Verified]) -> usize {
+    store.settle().await.unwrap();
+    let cids: Vec<Cid> = blocks.iter().map(|block| *block.cid()).collect();
+    store.get_run(&cids, Reader::LateStranger).await.unwrap().iter().flatten().count()
+}
+
+#[tokio::test]
+async fn an_upload_is_private_while_it_runs_and_as_garbage() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = tree(0, 12);
+    let hold = store.open_hold();
+    put(&store, &blocks, &hold).await;
+    assert_eq!(count_public(&store, &blocks).await, 0);
+
+    drop(hold);
+    store.release_dropped().await.unwrap();
+    assert_eq!((count_public(&store, &blocks).await, count_intact(&store, &blocks).await), (0, 13));
+
+    upload(&store, &blocks, Stage::Waiting).await;
+    assert_eq!(count_public(&store, &blocks).await, 13);
+}
+
+#[tokio::test]
+async fn hiding_reaches_the_hold_and_the_garbage_of_an_earlier_public_upload() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let (waiting, removed, other) = (tree(0, 3), tree(100, 3), tree(2, 2));
+    upload(&store, &waiting, Stage::Waiting).await;
+    pin(&store, &removed).await;
+    pin(&store, &other).await;
+    store.pin_removed(removed[0].cid()).await.unwrap();
+    assert_eq!((count_public(&store, &waiting).await, count_public(&store, &removed).await), (4, 4));
+
+    store.hide(&[*waiting[0].cid(), *removed[0].cid()]).await.unwrap();
+
+    assert_eq!((count_public(&store, &waiting).await, count_public(&store, &removed).await), (0, 0));
+    assert_eq!(count_public(&store, &other).await, 3);
+}
+
+#[tokio::test]
+async fn a_power_cut_keeps_a_small_upload_private() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = tree(0, 3);
+    store.enqueue(vec![leaf(9, 100)], None).await.unwrap().on_disk().await.unwrap();
+    let image = crash_image(&store).await;
+    store.put_finished(blocks.clone(), blocks[0].cid(), Privacy::Private).await.unwrap();
+    for pack in pack_files(folder.path()) {
+        fs::copy(&pack, image.path().join(PACKS).join(pack.file_name().unwrap())).unwrap();
+    }
+
+    for is_read_only in [true, false] {
+        let store = Store::open(Options { is_read_only, ..options(image.path()) }).await.unwrap();
+        let cids: Vec<Cid> = blocks.iter().map(|block| *block.cid()).collect();
+        assert_eq!(count_intact(&store, &blocks).await, 4);
+        assert_eq!(store.get_run(&cids, Reader::LateStranger).await.unwrap().iter().flatten().count(), 0);
+        store.close().await;
+    }
+}
