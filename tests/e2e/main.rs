@@ -36,6 +36,7 @@ mod original_programs;
 mod peers;
 mod pinning;
 mod pinning_service;
+mod privacy;
 mod promises;
 mod protection;
 mod proxy;

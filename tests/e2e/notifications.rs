@@ -58,6 +58,10 @@ impl Receiver {
         self.accepted.lock().unwrap().iter().filter(|text| text.starts_with(start) && text.contains(part)).count()
     }
 
+    pub fn texts(&self) -> String {
+        self.accepted.lock().unwrap().join("\n")
+    }
+
     pub async fn wait_for(&self, start: &str, part: &str) {
         eventually(&format!("{start} {part}"), || async { (progress(self.count(start, part)) > 0).then_some(()) })
             .await;

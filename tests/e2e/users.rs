@@ -38,14 +38,14 @@ async fn send(cluster: &TestCluster, at: usize, line: &str, authorization: &str)
 }
 
 /// Logs in over REST, and returns the `Authorization` header for the new session.
-async fn new_session(cluster: &TestCluster, at: usize, user: &str) -> String {
+pub async fn new_session(cluster: &TestCluster, at: usize, user: &str) -> String {
     let reply = send(cluster, at, "POST /token", user).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
     format!("Bearer {}", reply.json()["token"].as_str().unwrap())
 }
 
 /// Logs out on the web page of a peer, where the browser sends the session in a cookie.
-async fn log_out(cluster: &TestCluster, at: usize, session: &str) {
+pub async fn log_out(cluster: &TestCluster, at: usize, session: &str) {
     let cookie = format!("pinfold_visit=1; pinfold_session={}", session.trim_start_matches("Bearer "));
     let page = Request::line("GET /ui/access").header("Cookie", &cookie);
     let page = page.send(&cluster.peer(at).api).await.unwrap().text();

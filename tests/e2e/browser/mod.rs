@@ -5,6 +5,7 @@ mod generators;
 mod names;
 mod open_page;
 mod person;
+mod private_content;
 mod web_page;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
 // Finds blocks through a DHT with Helia, and prints the hash of their data. Arguments: a DHT server, and the CIDs.
+// With PROBE_MS, it prints which of the CIDs it gets in that time, after it has got the first.
 // The default configuration of Helia would dial public hosts.
 import { withBitswap } from '@helia/bitswap'
 import { withLibp2pLight } from '@helia/libp2p'
@@ -22,6 +23,15 @@ const helia = withBitswap(withLibp2pLight(createHeliaLight(), {
 }))
 await helia.start()
 await helia.libp2p.dial(multiaddr(server))
+if (process.env.PROBE_MS) {
+  const read = async (cid, signal) => {
+    for await (const _ of helia.blockstore.get(CID.parse(cid), { signal }));
+    console.log(cid)
+  }
+  await read(cids[0])
+  await Promise.allSettled(cids.slice(1).map(cid => read(cid, AbortSignal.timeout(Number(process.env.PROBE_MS)))))
+  process.exit(0)
+}
 const hash = createHash('sha256')
 for (const cid of cids) {
   for await (const piece of helia.blockstore.get(CID.parse(cid))) hash.update(piece)

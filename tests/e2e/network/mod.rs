@@ -8,6 +8,7 @@ mod mirrors;
 mod mixed;
 mod names;
 mod offering;
+mod private_content;
 mod publishing;
 mod readers;
 mod setting;
@@ -18,8 +19,10 @@ use pinfold_common::config::Overrides;
 use pinfold_test_http::{Client, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
+use pinfold_tests::internet::Machine;
 use pinfold_tests::internet::{Internet, ROUTER};
 use pinfold_tests::kubo_node::KuboNode;
+use pinfold_tests::needs::npm_package;
 use serde_json::{Value, json};
 
 const NETWORK: &str = "ipfs.embedded.network";
@@ -40,6 +43,21 @@ pub async fn dht(internet: &Internet, servers: usize) -> Vec<KuboNode> {
     })
     .await;
     nodes
+}
+
+/// Runs `helia.mjs`, and returns what it has printed.
+async fn helia(machine: &Machine, arguments: &[&str], environment: &[(&str, &str)]) -> String {
+    // Node.js looks for the packages of a module only in the folders above it.
+    let folder = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(npm_package("helia").unwrap().parent().unwrap(), folder.path().join("node_modules"))
+        .unwrap();
+    std::fs::write(folder.path().join("helia.mjs"), include_str!("helia.mjs")).unwrap();
+    let mut helia = tokio::process::Command::new("ip");
+    helia.args(["netns", "exec", &machine.name, "node", "helia.mjs"]).args(arguments).current_dir(folder.path());
+    let output =
+        tokio::time::timeout(TIMEOUT, helia.envs(environment.iter().copied()).output()).await.unwrap().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
 /// Starts a cluster on the router of the test's internet.

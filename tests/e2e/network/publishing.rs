@@ -2,14 +2,14 @@
 
 use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_test_support::wait::eventually;
-use pinfold_tests::cluster::TIMEOUT;
+
 use pinfold_tests::content::bytes;
 use pinfold_tests::internet::Internet;
 use pinfold_tests::kubo_node::KuboNode;
-use pinfold_tests::needs::{Need, npm_package};
+use pinfold_tests::needs::Need;
 use serde_json::json;
 
-use super::{add, address, announcers, cluster, dht};
+use super::{add, address, announcers, cluster, dht, helia};
 
 // guarantees: Q3
 #[tokio::test(flavor = "multi_thread")]
@@ -93,19 +93,9 @@ async fn helia_finds_and_fetches_a_file() {
     })
     .await;
 
-    // Node.js looks for the packages of a module only in the folders above it.
-    let folder = tempfile::tempdir().unwrap();
-    std::os::unix::fs::symlink(npm_package("helia").unwrap().parent().unwrap(), folder.path().join("node_modules"))
-        .unwrap();
-    std::fs::write(folder.path().join("helia.mjs"), include_str!("helia.mjs")).unwrap();
-    let mut helia = tokio::process::Command::new("ip");
-    helia
-        .args(["netns", "exec", &internet.server().name, "node", "helia.mjs", &bootstrap[0]])
-        .args(&leaves)
-        .current_dir(folder.path());
-    let output = tokio::time::timeout(TIMEOUT, helia.output()).await.unwrap().unwrap();
+    let printed = helia(&internet.server(), &[&[&*bootstrap[0]], &leaves[..]].concat(), &[]).await;
     let expected: String = Code::Sha2_256.digest(&data).digest().iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), expected, "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(printed, expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]

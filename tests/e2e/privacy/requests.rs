@@ -1,0 +1,212 @@
+//! How content becomes private and public, and what the commands say.
+
+use ctl::local::cluster::Ipfs;
+use pinfold_common::security::tls::ServiceKind;
+use pinfold_test_http::{Part, Request};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::needs::{Need, are_met};
+use pinfold_tests::stored;
+use serde_json::json;
+
+use super::{add, ask_gateway, assert_hidden, is_served, piece_cid};
+use crate::space::EMBEDDED;
+use crate::users::{self, BOB, EVE, as_ann};
+
+/// Returns what `ctl` has said besides its result.
+async fn notes(cluster: &TestCluster, arguments: &[&str]) -> String {
+    let (code, _, notes) = cluster.run_ctl(0, arguments).await;
+    assert_eq!(code, 0, "{arguments:?}: {notes}");
+    notes
+}
+
+// guarantees: S18
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_changes_either_way_before_the_command_returns() {
+    let cluster = TestCluster::start(3).await;
+    let other = add(&cluster, &[3, 4], &["--replication=-1"]).await;
+    let cid = add(&cluster, &[1, 2, 3], &["--replication=2", "--name=tax"]).await;
+    assert!(is_served(&cluster, &piece_cid(1)).await);
+
+    let said = notes(&cluster, &["pin", "add", "--no-status", "--private", &cid]).await;
+    for part in ["was public until now", "at least 1 block", "has no users"] {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+    assert_hidden(&cluster, &[cid.clone(), piece_cid(1)]).await;
+    assert!(is_served(&cluster, &other).await && is_served(&cluster, &piece_cid(3)).await);
+    for (flag, listed, left_out) in [("--private", &cid, &other), ("--public", &other, &cid)] {
+        eventually("the list", || async {
+            let list = cluster.ctl_prints(1, &["pin", "ls", flag]).await;
+            (list.contains(listed) && !list.contains(left_out)).then_some(())
+        })
+        .await;
+    }
+
+    // Nothing becomes public by omission: not the same CID, a part of it, a pin with its name, or its successor.
+    add(&cluster, &[1, 2, 3], &[]).await;
+    assert_eq!(cluster.rest(1).post(&format!("/pins/{}", piece_cid(2))).await.status, 200);
+    let same_name = add(&cluster, &[5, 6], &["--name=tax"]).await;
+    let successor = add(&cluster, &[7, 8], &["--no-pin", "--private"]).await;
+    cluster.ctl_prints(0, &["pin", "update", "--wait", &cid, &successor]).await;
+    assert_hidden(&cluster, &[cid.clone(), piece_cid(2), same_name, successor]).await;
+
+    notes(&cluster, &["pin", "add", "--no-status", "--public", &cid]).await;
+    assert!(is_served(&cluster, &cid).await && is_served(&cluster, &piece_cid(1)).await);
+
+    let silent = (cluster.leader(&[0, 1, 2]).await % 2) + 1;
+    cluster.peer(silent).kill().await;
+    let said = notes(&cluster, &["pin", "add", "--no-status", "--private", &cid]).await;
+    assert!(said.contains(&format!("obey only when they are back: peer{silent}")), "{said}");
+}
+
+// guarantees: S18
+#[tokio::test(flavor = "multi_thread")]
+async fn privacy_is_inherited_from_uploads_removals_and_containing_pins() {
+    let cluster = TestCluster::start(1).await;
+    let unpinned = add(&cluster, &[1, 2], &["--private", "--no-pin"]).await;
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &unpinned]).await;
+    assert!(!is_served(&cluster, &unpinned).await);
+
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &unpinned]).await;
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &unpinned]).await;
+    assert!(!is_served(&cluster, &unpinned).await);
+
+    let part = add(&cluster, &[1], &[]).await;
+    let public = add(&cluster, &[3], &[]).await;
+    cluster.ctl_prints(0, &["pin", "update", "--wait", &public, &piece_cid(2)]).await;
+    assert_hidden(&cluster, &[part, piece_cid(2)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_part_of_private_content_is_not_pinned_in_public_while_its_peer_is_down() {
+    let cluster = TestCluster::start(3).await;
+    let cid = add(&cluster, &[1, 2], &["--private", "--replication=1", "--allocations=peer2"]).await;
+    add(&cluster, &[3, 4], &["--private", "--replication=2", "--allocations=peer0,peer1"]).await;
+    cluster.settle().await;
+    cluster.peer(2).service(ServiceKind::Connector).unwrap().stop().await;
+
+    let refusal = cluster.rest(0).post(&format!("/pins/{}", piece_cid(1))).await;
+    assert!(refusal.status == 503 && refusal.text().contains("--public"), "{}", refusal.text());
+    assert_eq!(cluster.rest(0).post("/pins/bafkqaaa?private=false").await.status, 200);
+
+    // Other requests go on if each private pin has a peer that answers.
+    cluster.ctl_prints(0, &["pin", "rm", "--no-status", &cid]).await;
+    let other = format!("/pins/{}", piece_cid(9));
+    eventually("a pin", || async { (cluster.rest(0).post(&other).await.status == 200).then_some(()) }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_version_of_a_private_name_is_private() {
+    let cluster = TestCluster::start(1).await;
+    let (folder, backups) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (path, backups) = (folder.path().to_str().unwrap(), backups.path().to_str().unwrap());
+    std::fs::write(folder.path().join("a"), "first").unwrap();
+    let first = cluster.ctl_json(0, &["publish", "tax", path]).await["cid"].as_str().unwrap().to_owned();
+    cluster.ctl_prints(0, &["backup", "push", backups]).await;
+    cluster.ctl_prints(0, &["name", "rm", "--force", "tax"]).await;
+    eventually("the removal", || async { cluster.rest(0).allocations().await.is_empty().then_some(()) }).await;
+    cluster.ctl_prints(0, &["publish", "--private", "tax", "bafkqaaa"]).await;
+
+    cluster.ctl_prints(0, &["backup", "restore", "--force", backups]).await;
+    cluster.settle().await;
+    assert!(cluster.ctl_prints(0, &["pin", "ls", &first]).await.contains("Private"));
+    assert!(!is_served(&cluster, &first).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_name_looks_like_none_and_covers_all_versions() {
+    let cluster = TestCluster::start(1).await;
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().to_str().unwrap();
+    let mut versions = Vec::new();
+    for text in ["first", "second"] {
+        std::fs::write(folder.path().join("index.html"), text).unwrap();
+        versions.push(cluster.ctl_json(0, &["publish", "tax", path]).await["cid"].as_str().unwrap().to_owned());
+    }
+    let page = async |name: &str| {
+        let reply = ask_gateway(&cluster, 0, Request::line("GET /").header("Host", &format!("{name}.localhost"))).await;
+        (reply.status, reply.text().replace(name, "NAME"))
+    };
+    eventually("the site", || async { (page("tax").await.0 == 200).then_some(()) }).await;
+
+    assert!(notes(&cluster, &["name", "set", "tax", "--private"]).await.contains("was public until now"));
+    assert_eq!(page("tax").await, page("vat").await);
+    std::fs::write(folder.path().join("index.html"), "third").unwrap();
+    versions.push(cluster.ctl_json(0, &["publish", "tax", path]).await["cid"].as_str().unwrap().to_owned());
+    assert_hidden(&cluster, &versions).await;
+    assert_ne!(cluster.run_ctl(0, &["name", "set", "tax", "--domain=tax.example"]).await.0, 0);
+    assert_ne!(cluster.run_ctl(0, &["publish", "--preview", "--public", "tax", "bafkqaaa"]).await.0, 0);
+
+    cluster.ctl_prints(0, &["publish", "blog", "bafkqaaa"]).await;
+    let (code, _, refusal) = cluster.run_ctl(0, &["publish", "blog", &versions[2]]).await;
+    assert!(code != 0 && refusal.contains("--public"), "{refusal}");
+    assert_hidden(&cluster, &versions).await;
+    cluster.ctl_prints(0, &["publish", "--public", "blog", &versions[2]]).await;
+    assert!(is_served(&cluster, &versions[2]).await && !is_served(&cluster, &versions[1]).await);
+    assert!(notes(&cluster, &["name", "set", "tax", "--public"]).await.contains("All versions"));
+    assert!(is_served(&cluster, &versions[1]).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_default_covers_clients_that_cannot_ask() {
+    let settings = vec![("cluster.private_by_default", json!(true))];
+    let cluster = users::with_users(TestCluster::start_with(1, EMBEDDED, settings).await).await;
+    as_ann(&cluster, 0, &["user", "set", "eve", "--default-privacy=public"], "").await;
+    let proxy = cluster.port(0, "api.ipfsproxy");
+    let store = async |user: &str, call: &str, piece: u64| {
+        let data = stored::file(&[piece]);
+        let request = Request::new("POST", &format!("/api/v0/{call}")).header("Authorization", user);
+        let reply = request.multipart(&[Part::file("f", &data)]).send(&proxy).await.unwrap();
+        assert_eq!(reply.status, 200, "{}", reply.text());
+        piece_cid(piece)
+    };
+
+    for (piece, call) in (1..).zip(["add?cid-version=1", "add?cid-version=1&pin=false", "block/put"]) {
+        assert!(!is_served(&cluster, &store(BOB, call, piece).await).await, "{call}");
+        assert!(is_served(&cluster, &store(EVE, call, piece + 10).await).await, "{call}");
+    }
+
+    // A pin is public if any of its requests is.
+    let cid = store(BOB, "add?cid-version=1", 11).await;
+    let request = Request::new("POST", &format!("/pins/{cid}?private=true")).header("Authorization", BOB);
+    let reply = request.send(&cluster.peer(0).api).await.unwrap();
+    assert!(reply.header("x-privacy-warning").concat().contains("eve has a public pin"), "{:?}", reply.headers);
+    assert!(is_served(&cluster, &cid).await);
+    users::ctl(&cluster, 0, &["--basic-auth=eve:eve-password", "pin", "rm", "--no-status", &cid], "").await;
+    eventually("the end of the public pin", || async { (!is_served(&cluster, &cid).await).then_some(()) }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exports_write_private_pins_in_a_form_of_their_own() {
+    let cluster = TestCluster::start(1).await;
+    add(&cluster, &[1], &["--private"]).await;
+    add(&cluster, &[2], &[]).await;
+    let with_cid = |export: &str| export.lines().filter(|line| !line.starts_with("{\"private_pin\":")).count();
+
+    let (_, export, said) = cluster.run_ctl(0, &["state", "export"]).await;
+    assert!(with_cid(&export) == 1 && said.contains("1 private pin in a form"), "{export}{said}");
+    let (_, export, said) = cluster.run_ctl(0, &["state", "export", "--without-privacy"]).await;
+    assert!(
+        with_cid(&export) == 2 && !export.contains("private") && said.contains("makes them public"),
+        "{export}{said}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_with_kubo_refuses_before_it_stores_a_byte() {
+    if !are_met(&[Need::Kubo]) {
+        return;
+    }
+    let cluster = TestCluster::start_with(1, Ipfs::StartKubo, Vec::new()).await;
+    let data = stored::file(&[1]);
+    let reply = cluster.rest(0).add("private=true&cid-version=1&stream-channels=false", "f", &data).await;
+    assert!(reply.status >= 400 && reply.text().contains("Kubo"), "{}", reply.text());
+    for arguments in [&["pin", "add", "--private", "bafkqaaa"][..], &["publish", "--private", "tax", "bafkqaaa"]] {
+        let (code, _, refusal) = cluster.run_ctl(0, arguments).await;
+        assert!(code != 0 && refusal.contains("Kubo"), "{refusal}");
+    }
+    assert_eq!(cluster.rest(0).post("/pins/bafkqaaa?private=true").await.status, reply.status);
+    assert!(cluster.rest(0).allocations().await.is_empty());
+    let stat = Request::new("POST", &format!("/api/v0/block/stat?offline=true&arg={}", piece_cid(1)));
+    assert_ne!(stat.send(&cluster.port(0, "api.ipfsproxy")).await.unwrap().status, 200);
+}
