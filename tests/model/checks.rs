@@ -21,6 +21,8 @@ pub enum Rule {
     /// What was acknowledged, and has not ended, reads back.
     Lost(Block),
     NotServed(Block),
+    /// Strangers get no block that only private requests and uploads lead to.
+    Exposed(Block),
     /// What was removed, cancelled or refused is not served, unless something else keeps it.
     StillServed(Block),
     /// What was purged or collected is gone, unless something else keeps it.
@@ -94,7 +96,8 @@ pub fn check_state(model: &Model, seen: &Observation, earlier: &BTreeMap<User, u
 
 fn check_blocks(model: &Model, seen: &Observation, report: &mut impl FnMut(Rule, String)) {
     let must_be_readable = model.present();
-    let must_be_served = model.promised(Progress::Complete);
+    let must_be_served = model.must_be_public();
+    let may_be_public = model.may_be_public();
     let may_be_served = model.may_be_served();
     let may_be_stored = model.may_be_stored();
     for block in Block::watched() {
@@ -104,6 +107,8 @@ fn check_blocks(model: &Model, seen: &Observation, report: &mut impl FnMut(Rule,
             report(Rule::NotServed(block), "the gateway does not serve it".to_owned());
         } else if seen.served.contains(&block) && !may_be_served.contains(&block) {
             report(Rule::StillServed(block), "the gateway serves it, but nothing keeps it".to_owned());
+        } else if seen.served.contains(&block) && !may_be_public.contains(&block) {
+            report(Rule::Exposed(block), "the gateway serves it, but it is private".to_owned());
         } else if seen.readable.contains(&block) && !may_be_stored.contains(&block) {
             report(Rule::StillStored(block), "it should have been deleted".to_owned());
         }

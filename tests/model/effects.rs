@@ -4,6 +4,7 @@
 use crate::files::{Content, File, Mode};
 use crate::model::{Identity, Key, Lifetime, Model, Progress, Removal, Request, Site, Upload};
 use crate::operations::{Cut, Name, Operation, Outcome, Route, Step, User};
+use crate::privacy::Privacy;
 
 impl Model {
     /// Ends the absence of a peer if the operation needs all peers, and returns that peer.
@@ -37,13 +38,14 @@ impl Model {
     fn accept(&mut self, step: Step) {
         match step.operation {
             Operation::Add { user, content, copies, route: _ } => {
-                self.request(Key::pin(self.owner(user), content.file), Request::complete(Mode::Recursive, copies));
+                let key = Key::pin(self.owner(user), content.file);
+                self.request(key, self.new_request(key, Mode::Recursive, copies));
             }
             Operation::Store { user, content, copies, route } => self.store(self.owner(user), content, copies, route),
             Operation::AddByLink { user, file, copies, fits_link: _ } => {
                 let key = Key::pin(self.owner(user), file);
                 let existing = self.pinset.requests.get(&key).copied();
-                self.request(key, existing.unwrap_or(Request::complete(Mode::Recursive, copies)));
+                self.request(key, existing.unwrap_or(self.new_request(key, Mode::Recursive, copies)));
             }
             Operation::CancelUploads { user } => {
                 let owner = self.owner(user);
@@ -60,7 +62,17 @@ impl Model {
                     self.undo(*key);
                 }
             }
-            Operation::Deploy { user, name, file, uploads: _ } => self.deploy(self.owner(user), name, file),
+            Operation::SetPrivacy { user, file, is_private } => {
+                let request = self.pinset.requests.entry(Key::pin(self.owner(user), file));
+                request.and_modify(|request| request.privacy = Privacy::of(is_private));
+            }
+            Operation::SetNamePrivacy { user: _, name, is_private } => {
+                self.set_privacy_of_name(name, Privacy::of(is_private))
+            }
+            Operation::Deploy { user, name, file, uploads: _, is_private } => {
+                self.deploy(self.owner(user), name, file);
+                self.set_privacy_of_name(name, Privacy::of(is_private));
+            }
             Operation::Rollback { user: _, name } => {
                 if let [.., previous, _] = self.pinset.names[&name].versions[..] {
                     self.roll_back(name, previous);
@@ -115,16 +127,24 @@ impl Model {
                     self.interrupted.insert(owner);
                 }
             }
-            Operation::Add { content, .. } | Operation::Store { content, .. } => {
-                self.failed.insert(content);
+            Operation::Add { user, content, .. } | Operation::Store { user, content, .. } => {
+                self.fail(content, self.inherited_privacy(self.owner(user), content.file));
             }
-            Operation::AddByLink { file, .. }
-            | Operation::DeployStale { file, .. }
-            | Operation::Deploy { file, uploads: true, .. } => {
-                self.failed.insert(file.whole());
+            Operation::AddByLink { user, file, .. } => {
+                self.fail(file.whole(), self.inherited_privacy(self.owner(user), file))
+            }
+            Operation::DeployStale { file, .. } => self.fail(file.whole(), Privacy::Either),
+            Operation::Deploy { name, file, uploads, is_private, .. } => {
+                // The privacy applies before the version.
+                for (_, request) in self.pinset.requests.iter_mut().filter(|(key, _)| key.name == Some(name)) {
+                    request.privacy = request.privacy.or(Privacy::of(is_private));
+                }
+                if uploads {
+                    self.fail(file.whole(), Privacy::of(is_private));
+                }
             }
             Operation::AddPartly { user, copies: _, cut } => {
-                self.failed.insert(File::LARGE.whole());
+                self.fail(File::LARGE.whole(), Privacy::Private);
                 if cut == Cut::Kill {
                     self.interrupted.insert(self.owner(user));
                 }
@@ -155,6 +175,17 @@ impl Model {
         }
     }
 
+    fn new_request(&self, key: Key, mode: Mode, copies: u64) -> Request {
+        Request { privacy: self.inherited_privacy(key.owner, key.file), ..Request::complete(mode, copies) }
+    }
+
+    fn fail(&mut self, content: Content, privacy: Privacy) {
+        self.failed.insert(content);
+        if privacy != Privacy::Private {
+            self.failed_in_public.insert(content);
+        }
+    }
+
     fn request(&mut self, key: Key, request: Request) {
         let content = key.content(&request);
         let earlier = self.pinset.requests.insert(key, request);
@@ -178,7 +209,7 @@ impl Model {
         } else {
             Progress::Complete
         };
-        self.request(key, Request { progress, ..Request::complete(content.mode, copies) });
+        self.request(key, Request { progress, ..self.new_request(key, content.mode, copies) });
     }
 
     fn store(&mut self, owner: Identity, content: Content, copies: u64, route: Route) {
@@ -186,7 +217,8 @@ impl Model {
             .requests()
             .any(|(key, request)| key.owner == owner && content.blocks().is_subset(&key.content(&request).blocks()));
         let lifetime = if self.setup.as_kubo && route != Route::Rest { Lifetime::Kept } else { Lifetime::Hour };
-        let mut upload = Upload { copies: copies..=copies, lifetime, is_certain: !is_pinned };
+        let privacy = self.inherited_privacy(owner, content.file);
+        let mut upload = Upload { copies: copies..=copies, lifetime, privacy, is_certain: !is_pinned };
         if let Some(earlier) = self.uploads.get(&(owner, content)) {
             // A repeated upload may go to other peers. On the same peer, it costs nothing.
             upload.copies = 1..=(self.setup.peers as u64).min(earlier.copies.end() + copies);
@@ -195,6 +227,8 @@ impl Model {
         for (_, earlier) in
             self.uploads.iter_mut().filter(|((other, sent), _)| *other == owner && sent.file == content.file)
         {
+            earlier.privacy = earlier.privacy.or(privacy);
+            upload.privacy = upload.privacy.or(earlier.privacy);
             if earlier.lifetime != lifetime {
                 earlier.lifetime = Lifetime::Either;
                 upload.lifetime = Lifetime::Either;
@@ -203,7 +237,7 @@ impl Model {
         self.uploads.insert((owner, content), upload);
         if lifetime == Lifetime::Hour && self.quota_bytes(owner).is_none() {
             // Only this kind of upload may keep the blocks to which it links.
-            let linked = Upload { copies: 0..=copies, lifetime, is_certain: false };
+            let linked = Upload { copies: 0..=copies, lifetime, privacy, is_certain: false };
             self.uploads.entry((owner, content.file.whole())).or_insert(linked);
         }
     }
@@ -291,8 +325,10 @@ impl Model {
         site.versions.push(file);
         site.is_rolled_back = true;
         let key = Key { owner: site.owner, name: Some(name), file };
+        let current = self.requests().find(|(key, request)| key.name == Some(name) && request.is_certain);
+        let privacy = current.map_or(Privacy::Either, |(_, request)| request.privacy);
         self.doubt_versions(name, None);
-        self.request(key, Request::complete(Mode::Recursive, name.copies(self.setup)));
+        self.request(key, Request { privacy, ..Request::complete(Mode::Recursive, name.copies(self.setup)) });
     }
 
     /// The cluster unpins old versions some time after the name has moved.
@@ -359,9 +395,15 @@ impl Model {
         let restored = match self.pinset.requests.get(&key) {
             None if self.setup.disk_bytes.is_some() => Request { progress: Progress::Readable, ..request },
             None => request,
-            Some(own) if own.mode >= request.mode => return,
+            Some(own) if own.mode >= request.mode && own.is_certain => return,
+            Some(own) if own.mode >= request.mode => Request { privacy: own.privacy.or(request.privacy), ..*own },
             // A direct request becomes recursive.
-            Some(own) => Request { copies: own.copies.max(request.copies), progress: Progress::Listed, ..request },
+            Some(own) => Request {
+                copies: own.copies.max(request.copies),
+                progress: Progress::Listed,
+                privacy: own.privacy.or(request.privacy),
+                ..request
+            },
         };
         self.request(key, restored);
     }

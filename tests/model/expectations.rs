@@ -85,7 +85,15 @@ impl Model {
             Operation::Purge { user: None, file } => self.of_purge(file, |_| true),
             Operation::Undo { user, file, by_admin: false } => self.of_own_undo(Key::pin(self.identity(user)?, file)),
             Operation::Undo { user, file, by_admin: true } => self.of_undo_for(user, file),
-            Operation::Deploy { user, name, file, uploads } => {
+            Operation::SetPrivacy { user, file, is_private: _ } => {
+                let owner = self.identity(user)?;
+                let request = self.pinset.requests.get(&Key::pin(owner, file))?;
+                only_if(request.has_reached(Progress::Complete)).unless(!self.has_room(owner, 0))
+            }
+            Operation::SetNamePrivacy { user, name, is_private: _ } => {
+                if self.pinset.names.get(&name)?.owner == self.identity(user)? { Success } else { Refusal }
+            }
+            Operation::Deploy { user, name, file, uploads, is_private: _ } => {
                 let key = Key { owner: self.identity(user)?, name: Some(name), file };
                 let fit = self.of_request(key, file.whole(), name.copies(self.setup));
                 let would_complete = fit == Success && file.whole().blocks().is_subset(&self.present());

@@ -19,7 +19,7 @@ const UNIT_BYTES: u64 = LEAF_BYTES as u64 + 1000;
 type Kind = fn(&mut Dice) -> Operation;
 
 /// Each kind of operation with its usual weight.
-const KINDS: [(u32, Kind); 30] = [
+const KINDS: [(u32, Kind); 32] = [
     (8, Dice::add),
     (14, Dice::store),
     (3, |dice| Operation::AddByLink {
@@ -45,6 +45,13 @@ const KINDS: [(u32, Kind); 30] = [
         name: dice.pick(&Name::ALL),
         file: dice.file(),
         uploads: dice.chance(0.6),
+        is_private: dice.chance(0.3),
+    }),
+    (10, |dice| Operation::SetPrivacy { user: dice.user(), file: dice.file(), is_private: dice.chance(0.7) }),
+    (3, |dice| Operation::SetNamePrivacy {
+        user: dice.user(),
+        name: dice.pick(&Name::ALL),
+        is_private: dice.chance(0.6),
     }),
     (2, |dice| Operation::DeployStale { user: dice.user(), name: dice.pick(&Name::ALL), file: dice.file() }),
     (3, |dice| Operation::Rollback { user: dice.user(), name: dice.pick(&Name::ALL) }),
@@ -73,6 +80,7 @@ pub fn history(seed: u64) -> History {
         as_kubo: seed.is_multiple_of(2),
         disk_bytes: None,
         is_retention_short: seed % 7 >= 4,
+        is_bob_private: seed % 11 % 2 == 1,
     };
     let mut rng = StdRng::seed_from_u64(seed);
     if seed % 5 >= 3 {

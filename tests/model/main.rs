@@ -10,6 +10,7 @@ mod generator;
 mod model;
 mod observation;
 mod operations;
+mod privacy;
 mod run;
 mod shrinker;
 

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use crate::files::{Block, Content, File, Mode};
 use crate::operations::{Name, Setup, User};
+use crate::privacy::Privacy;
 
 /// The quota of a new user. No history fills it.
 pub const ROOMY_QUOTA_BYTES: u64 = 500_000_000;
@@ -40,6 +41,7 @@ pub struct Request {
     /// False if the request may end at any time, such as a version that has been replaced.
     pub is_certain: bool,
     pub progress: Progress,
+    pub privacy: Privacy,
 }
 
 /// The least that the cluster has of a request.
@@ -73,6 +75,7 @@ pub struct Upload {
     /// The number of peers for which the owner is charged.
     pub copies: RangeInclusive<u64>,
     pub lifetime: Lifetime,
+    pub privacy: Privacy,
     pub is_certain: bool,
 }
 
@@ -105,6 +108,8 @@ pub struct Model {
     pub garbage: BTreeSet<Content>,
     /// Failed uploads, which may be served for another minute.
     pub failed: BTreeSet<Content>,
+    /// Those that have ever failed without being private.
+    pub failed_in_public: BTreeSet<Content>,
     pub content_backup: Option<Pinset>,
     pub pinset_backup: Option<Box<Model>>,
     /// The peer that is down.
@@ -130,7 +135,7 @@ impl Key {
 
 impl Request {
     pub fn complete(mode: Mode, copies: u64) -> Request {
-        Request { mode, copies, is_certain: true, progress: Progress::Complete }
+        Request { mode, copies, is_certain: true, progress: Progress::Complete, privacy: Privacy::Either }
     }
 
     pub fn has_reached(&self, progress: Progress) -> bool {
@@ -151,6 +156,7 @@ impl Model {
             interrupted: BTreeSet::new(),
             garbage: BTreeSet::new(),
             failed: BTreeSet::new(),
+            failed_in_public: BTreeSet::new(),
 
             content_backup: None,
             pinset_backup: None,

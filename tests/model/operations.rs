@@ -18,6 +18,8 @@ pub struct Setup {
     pub disk_bytes: Option<u64>,
     /// Whether garbage goes within seconds. A block that has wrongly become garbage is then missed at once.
     pub is_retention_short: bool,
+    /// Whether everything of Bob is private unless a request says otherwise.
+    pub is_bob_private: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -119,12 +121,25 @@ pub enum Operation {
         file: File,
         by_admin: bool,
     },
-    /// Publishes a version, as an upload or by its CID.
+    /// `ctl pin add --private` or `--public` for an existing pin.
+    SetPrivacy {
+        user: User,
+        file: File,
+        is_private: bool,
+    },
+    /// The same with `ctl name set`.
+    SetNamePrivacy {
+        user: User,
+        name: Name,
+        is_private: bool,
+    },
+    /// Publishes a version, as an upload or by its CID, and states the privacy of the name.
     Deploy {
         user: User,
         name: Name,
         file: File,
         uploads: bool,
+        is_private: bool,
     },
     /// Publishes a version with one copy, and with an `if-current` that does not hold.
     DeployStale {

@@ -55,6 +55,10 @@ pub fn as_user(user: &str, line: &str) -> Request {
     Request::line(line).header("Authorization", &format!("Basic {credentials}"))
 }
 
+fn privacy_flag(is_private: bool) -> &'static str {
+    if is_private { "--private" } else { "--public" }
+}
+
 impl Driver {
     pub async fn start(setup: Setup) -> Driver {
         let programs =
@@ -157,8 +161,16 @@ impl Driver {
             Operation::Undo { user, file, by_admin: true } => {
                 self.admin(peer, &format!("pin restore --no-status --owner {} {}", user.text(), file.cid())).await
             }
-            Operation::Deploy { user, name, file, uploads } => {
-                let request = self.deployment(user, name, file, uploads);
+            Operation::SetPrivacy { user, file, is_private } => {
+                let line = format!("pin add --no-status {} {}", privacy_flag(is_private), file.cid());
+                self.ctl(peer, Some(user.text()), &line).await.map(drop)
+            }
+            Operation::SetNamePrivacy { user, name, is_private } => {
+                let line = format!("name set {} {}", privacy_flag(is_private), name.text());
+                self.ctl(peer, Some(user.text()), &line).await.map(drop)
+            }
+            Operation::Deploy { user, name, file, uploads, is_private } => {
+                let request = self.deployment(user, name, file, uploads, is_private);
                 self.move_name(peer, request).await.map(|moved| assert_eq!(moved, file, "the name has not moved"))
             }
             Operation::Rollback { user, name } => {
@@ -225,7 +237,8 @@ impl Driver {
 
     async fn create_user(&self, peer: usize, user: User) -> Answer {
         self.admin(peer, &format!("user add --role tenant {}", user.text())).await?;
-        self.admin(peer, &format!("user set {} --quota {ROOMY_QUOTA_BYTES}", user.text())).await
+        let privacy = if self.setup.is_bob_private && user == User::Bob { "--default-privacy private" } else { "" };
+        self.admin(peer, &format!("user set {} --quota {ROOMY_QUOTA_BYTES} {privacy}", user.text())).await
     }
 
     async fn add(&self, peer: usize, user: User, content: Content, copies: u64, route: Route) -> Answer {
@@ -337,10 +350,10 @@ impl Driver {
         Ok(ids.len())
     }
 
-    fn deployment(&self, user: User, name: Name, file: File, uploads: bool) -> Request {
+    fn deployment(&self, user: User, name: Name, file: File, uploads: bool, is_private: bool) -> Request {
         let copies = name.copies(self.setup);
         let settings = format!("keep={}&replication-min={copies}&replication-max={copies}", name.keep());
-        let line = format!("POST /names/{}?wait=60s&{settings}", name.text());
+        let line = format!("POST /names/{}?wait=60s&private={is_private}&{settings}", name.text());
         if uploads {
             as_user(user.text(), &format!("{line}&format=car")).multipart(&[Part::file("file", &file.whole().car())])
         } else {
