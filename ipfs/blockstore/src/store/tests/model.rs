@@ -165,6 +165,12 @@ impl Model {
         assert_eq!((usage.blocks, totals.bytes, totals.garbage_bytes), expected);
         let cids: Vec<Cid> = self.blocks.iter().map(|block| *block.cid()).collect();
         let presences = store.presence(&cids).await.unwrap();
+        // Erasing gives a lost block its old record back, if that is still intact.
+        for at in &(&self.away | &self.given_up) | &self.reported {
+            if presences[at] != Presence::Damaged && count_intact(store, &self.blocks[at..=at]).await == 1 {
+                self.forget_faults(&BTreeSet::from([at]));
+            }
+        }
         // Erasing reads the neighbours of a record, and may find their damage.
         let gone = &self.away | &self.given_up;
         self.reported.extend((&self.damaged - &gone).into_iter().filter(|at| presences[*at] == Presence::Damaged));
