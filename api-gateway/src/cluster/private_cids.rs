@@ -35,7 +35,8 @@ pub async fn removals(cluster: &Cluster, cid: Vec<u8>, user: Option<&str>) -> Re
     Ok(call("list the removed pins", READ_DEADLINE, cluster.pins().removals(request)).await?.removals)
 }
 
-/// Replaces the CIDs in a text that may be private. In a cluster that has had private content, only those of public pins stay.
+/// Replaces the CIDs in a text that may be private. In a cluster that has had private content, only those of public
+/// pins stay.
 pub async fn without_private_cids(cluster: &Cluster, text: &str) -> String {
     let mut shown = text.to_owned();
     for word in text.split(|letter: char| !letter.is_ascii_alphanumeric()) {

@@ -194,7 +194,8 @@ impl Operations {
         }
 
         if !all.silent.is_empty() && self.has_private_only_on(Outage { silent: all.silent, tenant }).await? {
-            let why = "this content may be part of a private pin whose peers do not answer; try again, or say --private or --public";
+            let why = "this content may be part of a private pin whose peers do not answer; \
+                try again, or say --private or --public";
             return Err(Error::unavailable(why));
         }
         Ok(false)
@@ -230,7 +231,8 @@ impl Operations {
         let viewer = if is_restricted { Viewer::Tenant(user.to_owned()) } else { Viewer::User(user.to_owned()) };
         let query = Query { names: vec![NameMatch::Whole(label.to_owned())], viewer, ..Query::default() };
         let found = self.find_private(query, |pin| privacy::has_own_private(pin, requester, label)).await?;
-        let why = "this peer cannot tell now whether a pin with this name is private; try again, or say --private or --public";
+        let why = "this peer cannot tell now whether a pin with this name is private; \
+            try again, or say --private or --public";
         found.ok_or_else(|| Error::unavailable(why))
     }
 }

@@ -103,7 +103,7 @@ async fn a_hold_from_before_a_restart_does_not_keep_purged_content_for_an_hour()
     let cid = upload(&cluster, 0, "", &[1, 2]).await;
     settled(&cluster, 0, &cid, 1).await;
     let restore_hold = "UPDATE nodes SET refs = refs + 1 WHERE id = (SELECT child FROM links WHERE parent = -1);
-        INSERT INTO links SELECT -(1 << 40), child FROM links WHERE parent = -1;
+        INSERT INTO links (parent, child) SELECT -(1 << 40), child FROM links WHERE parent = -1;
         INSERT INTO holds SELECT 1 << 40, 1, value - 400, 0, 0, '', 0, 0, cid FROM meta, pins WHERE key = 'clock'";
     assert_eq!(change_store(cluster.peer(0), restore_hold.to_owned()).await, 3);
 

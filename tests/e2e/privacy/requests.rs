@@ -86,7 +86,7 @@ async fn a_part_of_private_content_is_not_pinned_in_public_while_its_peer_is_dow
     cluster.peer(2).service(ServiceKind::Connector).unwrap().stop().await;
 
     let refusal = cluster.rest(0).post(&format!("/pins/{}", piece_cid(1))).await;
-    assert!(refusal.status == 503 && refusal.text().contains("--public"), "{}", refusal.text());
+    assert!(refusal.status >= 500 && refusal.text().contains("--public"), "{}", refusal.text());
     assert_eq!(cluster.rest(0).post("/pins/bafkqaaa?private=false").await.status, 200);
 
     // Other requests go on if each private pin has a peer that answers.

@@ -26,7 +26,8 @@ impl state_server::State for StateApi {
         let call = ExportCall { consistent, accounts, name_keys, ..ExportCall::default() };
         let view = self.0.members(&user)?;
         if accounts && !keeps_privacy && view.has_private {
-            let why = "this cluster has private content, which this client's backup would make public; use ctl 0.6.0 or later";
+            let why = "this cluster has private content, which this client's backup would make public; \
+                use ctl 0.6.0 or later";
             return Err(Error::new(Code::Incompatible, why).into());
         }
         let replies = self.0.export(&user, call).await?.map(move |reply| {

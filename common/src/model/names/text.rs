@@ -17,7 +17,8 @@ pub fn link(name: &Name) -> Option<String> {
     Some(format!("/ipns/{}", peer_id_base36(&peer_from_bytes(&name.id).ok()?)))
 }
 
-/// The URL of a name at a gateway. `None` if it is private, or if the gateway is reached by an IP address, which has no subdomains.
+/// The URL of a name at a gateway. `None` if it is private, or if the gateway is reached by an IP address, which has
+/// no subdomains.
 pub fn url(name: &Name, gateway: &str) -> Option<String> {
     let (scheme, authority) = gateway.split_once("://").filter(|_| !name.private)?;
     let (host, port) = authority.rfind(':').map_or((authority, ""), |at| authority.split_at(at));
