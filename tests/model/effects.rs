@@ -99,14 +99,14 @@ impl Model {
             Operation::RestorePinset => self.restore_pinset(),
             Operation::TakeAway => self.away = Some(step.peer),
             Operation::AwaitCleanup => self.garbage.append(&mut self.failed),
+            Operation::Rebuild => self.rescued = &self.garbage | &self.failed,
             Operation::AddPartly { .. }
             | Operation::PinMissing { .. }
             | Operation::DeployStale { .. }
             | Operation::AddDisk
             | Operation::ReplaceDisk { .. }
             | Operation::PullDisk { .. }
-            | Operation::Kill
-            | Operation::Rebuild => {}
+            | Operation::Kill => {}
         }
     }
 
@@ -366,7 +366,10 @@ impl Model {
         }
         if self.away.is_none() {
             self.uploads.retain(|(owner, _), upload| upload.lifetime != Lifetime::Kept || waiting.contains(owner));
-            self.garbage.clear();
+            if waiting.is_empty() {
+                self.rescued.clear();
+            }
+            self.garbage.clone_from(&self.rescued);
             self.failed.clear();
         }
     }

@@ -110,6 +110,8 @@ pub struct Model {
     pub failed: BTreeSet<Content>,
     /// Those that have ever failed without being private.
     pub failed_in_public: BTreeSet<Content>,
+    /// Garbage that a rebuild has found. It may belong to any pin, so it stays while one is unfinished.
+    pub rescued: BTreeSet<Content>,
     pub content_backup: Option<Pinset>,
     pub pinset_backup: Option<Box<Model>>,
     /// The peer that is down.
@@ -157,7 +159,7 @@ impl Model {
             garbage: BTreeSet::new(),
             failed: BTreeSet::new(),
             failed_in_public: BTreeSet::new(),
-
+            rescued: BTreeSet::new(),
             content_backup: None,
             pinset_backup: None,
             away: None,
