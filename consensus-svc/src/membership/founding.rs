@@ -17,9 +17,8 @@ use rand::RngCore as _;
 use crate::cluster::{Cluster, Leader};
 use crate::config::Config;
 use crate::error::{Error, Result};
-use crate::pinset::privacy;
-use crate::pinset::{JOINER_BIT, PeerTable};
-use crate::raft::NodeAndPeer;
+use crate::pinset::{JOINER_BIT, PeerTable, privacy};
+use crate::raft::{NodeAndPeer, ProposeError};
 
 pub const CLUSTER_ID_BYTES: usize = 16;
 /// Pause between attempts to commit the first command of a cluster.
@@ -116,17 +115,8 @@ pub async fn found(cluster: Arc<Cluster>, cluster_id: Vec<u8>, shutdown: Shutdow
         while facts.borrow_and_update().cluster_id.is_empty() {
             let leader = leadership.borrow_and_update().leader.clone();
             if let Leader::This { term } = leader {
-                let command = Kind::Found(storage::Found { cluster_id: cluster_id.clone(), founders: rows(&cluster) });
-                match cluster.propose(term, command).await {
-                    Ok(_) => {
-                        tracing::info!(cluster = hex::encode(&cluster_id), "founded a cluster");
-                        if cluster.config.stores_in_kubo {
-                            // If this fails, the announcement of this peer repeats it.
-                            let _ = cluster
-                                .propose(term, Kind::Setting(privacy::kubo_mark(&cluster.own_bytes, true)))
-                                .await;
-                        }
-                    }
+                match propose_founding(&cluster, term, &cluster_id).await {
+                    Ok(()) => tracing::info!(cluster = hex::encode(&cluster_id), "founded a cluster"),
                     Err(error) => tracing::debug!(%error, "cannot create the cluster yet"),
                 }
                 tokio::time::sleep(FOUND_PAUSE).await;
@@ -139,6 +129,15 @@ pub async fn found(cluster: Arc<Cluster>, cluster_id: Vec<u8>, shutdown: Shutdow
         }
     };
     shutdown.race(work).await;
+}
+
+async fn propose_founding(cluster: &Cluster, term: u64, cluster_id: &[u8]) -> Result<(), ProposeError> {
+    // The mark comes first, so that the cluster never accepts private content.
+    if cluster.config.stores_in_kubo {
+        cluster.propose(term, Kind::Setting(privacy::kubo_mark(&cluster.own_bytes, true))).await?;
+    }
+    let found = storage::Found { cluster_id: cluster_id.to_vec(), founders: rows(cluster) };
+    cluster.propose(term, Kind::Found(found)).await.map(drop)
 }
 
 /// Returns the initial rows of the peerset. This peer's own row is complete. The rows of the other founders contain only

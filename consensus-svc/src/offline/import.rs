@@ -156,6 +156,10 @@ pub fn new_cluster(config: &Config, applied: LogId, lineage: u64) -> InitialStat
     let membership = Membership { log_id: Some(log_id), membership: membership.into() };
     let mut settings = versions::settings_of_new_state();
     crate::membership::invitations::end_earlier(&mut settings, node_id);
+    if config.stores_in_kubo {
+        let mark = crate::pinset::privacy::kubo_mark(own.peer_id(), true);
+        settings.insert(mark.key, mark.value);
+    }
     InitialState {
         cluster_id,
         lineage,
