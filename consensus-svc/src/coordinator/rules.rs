@@ -208,8 +208,11 @@ pub fn pin(
         let labels = owners::labels_of_object(object.clone());
         owners::add_object(&mut requests, Request { owner: Owner::of(&object.user), labels, ..own });
     } else {
+        let needs_own = earlier.is_some() || !only_overrides(request, &own, whole.as_ref(), &requests);
         override_others(&mut requests, request, &own);
-        owners::set(&mut requests, own);
+        if needs_own {
+            owners::set(&mut requests, own);
+        }
     }
     if let Some(stated) = request.options.privacy {
         owners::set_privacy(&mut requests, request.requester.as_ref(), stated);
@@ -337,6 +340,18 @@ fn choose_peers(draft: &mut Draft, request: &PinRequest, requests: &Requests, pe
         let holders = if chosen.is_empty() { Holders::Stay } else { Holders::Move };
         draft.use_preset(preset, holders, peers);
     }
+}
+
+/// Whether an administrator changes nothing but the requests of others. A further request would outlast these, and keep
+/// the content public when they become private.
+fn only_overrides(request: &PinRequest, own: &Request, whole: Option<&Request>, requests: &Requests) -> bool {
+    let adds_nothing = whole.is_some_and(|whole| own.labels == whole.labels && own.needs.depth == whole.needs.depth);
+    may_override(request)
+        && request.kept.inherit
+        && request.options.privacy != Some(Privacy::Public)
+        && own.chosen_peers.is_empty()
+        && adds_nothing
+        && requests.users().any(|user| user != NOBODY)
 }
 
 /// Applies the copies and the expiry that an administrator has named to the requests of all users, and the privacy of a

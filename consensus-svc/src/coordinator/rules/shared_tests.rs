@@ -298,3 +298,24 @@ fn the_holders_of_a_direct_pin_keep_only_its_root_until_it_is_direct_again() {
     assert_eq!([1, 2].map(|number| keeps_root(&moved, &peer(number).to_bytes().into())), [true, false]);
     assert_eq!(lists(&unpinned(moved, "bob").unwrap().unwrap()), [vec![4], vec![1], vec![]]);
 }
+
+#[test]
+fn an_administrator_who_changes_the_pins_of_others_gets_no_request() {
+    let change = PinRequest { kept: Kept { inherit: true, ..ALL_KEPT }, ..plain("admin") };
+    let with_privacy = |mut request: PinRequest, privacy| {
+        request.options.privacy = Some(privacy);
+        request
+    };
+
+    let pin = after(&[plain("ann"), copies(change.clone(), 3), with_privacy(plain("ann"), Privacy::Private)]);
+    assert!(privacy::is_private(&pin));
+    assert_eq!((strength(&pin).0, pin.allocations.len(), pin.owners), (3, 3, vec!["ann".to_owned()]));
+
+    let pin = after(&[plain("ann"), plain("bob"), with_privacy(change.clone(), Privacy::Private)]);
+    assert!(privacy::is_private(&pin));
+    assert_eq!(pin.owners, ["ann", "bob"]);
+
+    // Only an own request can make the content public.
+    let pin = after(&[with_privacy(plain("ann"), Privacy::Private), with_privacy(change, Privacy::Public)]);
+    assert!(!privacy::is_private(&pin) && privacy::has_private_request(&pin));
+}
