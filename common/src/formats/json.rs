@@ -343,17 +343,20 @@ pub struct AddedJson {
     pub size: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allocations: Vec<String>,
+    /// Who can still read private content.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl AddedJson {
     pub fn added(name: &str, cid: &Cid, size: u64, allocations: &[PeerId]) -> AddedJson {
         let name = name.to_owned();
         let cid = Some(cid.to_string());
-        AddedJson { name, cid, bytes: 0, size, allocations: texts(allocations) }
+        AddedJson { name, cid, bytes: 0, size, allocations: texts(allocations), warnings: Vec::new() }
     }
 
     pub fn progress(name: &str, bytes: u64) -> AddedJson {
-        AddedJson { name: name.to_owned(), cid: None, bytes, size: 0, allocations: Vec::new() }
+        AddedJson { name: name.to_owned(), cid: None, bytes, size: 0, allocations: Vec::new(), warnings: Vec::new() }
     }
 }
 

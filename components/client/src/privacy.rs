@@ -1,9 +1,14 @@
 //! Asks whether a cluster can keep content private, and waits until its peers obey.
 
+use std::time::{Duration, Instant};
+
 use pinfold_common::{Cid, Code, Error};
 use pinfold_proto::api::{CheckPrivacyRequest, PrivacyReport};
 
 use crate::{Client, Failure, Outcome};
+
+/// Maximum time for which a client waits until the peers obey.
+const MAX_WAIT_TIME: Duration = Duration::from_secs(3600);
 
 impl Client {
     /// Fails unless the cluster can keep content private. Call it before a request with `private`, because a peer before
@@ -20,7 +25,7 @@ impl Client {
     }
 
     /// Waits until every peer that answers obeys the privacy of these pins, which may be up to 1,000. The report names
-    /// the other peers, and says who can still read private content.
+    /// the other peers, and says who can still read private content. Fails after an hour.
     pub async fn wait_for_privacy(&self, pins: &[Cid]) -> Outcome<PrivacyReport> {
         let cids = pins.iter().map(Cid::to_bytes).collect();
         self.final_report(CheckPrivacyRequest { cids, name: String::new() }).await
@@ -31,8 +36,9 @@ impl Client {
         self.final_report(CheckPrivacyRequest { cids: Vec::new(), name: name.to_owned() }).await
     }
 
-    /// The peer answers only after a while as long as others are at work.
     async fn final_report(&self, request: CheckPrivacyRequest) -> Outcome<PrivacyReport> {
+        // The peer answers only after a while as long as others are at work.
+        let deadline = Instant::now() + MAX_WAIT_TIME;
         loop {
             let report = match self.pins().check_privacy(request.clone()).await {
                 Ok(report) => report.into_inner(),
@@ -42,6 +48,13 @@ impl Client {
             };
             if report.working_peers.is_empty() {
                 return Ok(report);
+            }
+            if Instant::now() >= deadline {
+                let peers = report.working_peers.join(", ");
+                return Err(Failure::Api(Error::unavailable(format!(
+                    "the change of privacy is recorded, but these peers are still changing blocks: {peers}; \
+                     repeat the request to wait again"
+                ))));
             }
         }
     }

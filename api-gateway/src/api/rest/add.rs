@@ -4,6 +4,7 @@ use std::future::ready;
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use http::header::{CACHE_CONTROL, CONNECTION, HeaderName, HeaderValue, TRAILER};
@@ -21,6 +22,9 @@ use super::respond::{self, Answer, SuccessTrailer};
 use crate::api::multipart;
 use crate::api::pin_options;
 use crate::api::pipeline::request_key;
+use crate::auth::User;
+use crate::operations::Operations;
+use crate::operations::Subject;
 use crate::operations::add::{AddParams, Event, Format, Placing, Reports, RunningUpload, Shape};
 
 const CHUNKED_OUTPUT: HeaderName = HeaderName::from_static("x-chunked-output");
@@ -44,11 +48,14 @@ impl Call<'_> {
             placing: Placing { expected_bytes, ..params.placing },
             ..params
         });
+        let states_privacy = params.as_ref().is_ok_and(|params| params.pin.privacy.is_some());
         let read = |inputs| multipart::feed(body, boundary, inputs, started);
         let running = self.rest.operations.start_add(self.user.clone(), ready(params), read);
         // Wait until the body is being read, because the server then sends `100 Continue` to clients that expect it.
         // This must happen before the response.
         let _ = has_started.await;
+        let reporter = states_privacy.then(|| (self.rest.operations.clone(), self.user.clone()));
+        let running = Entries { running, reporter, held: None };
 
         let answered = match self.parts.extensions.get::<Spools>() {
             _ if !is_streamed => collected(running).await,
@@ -119,7 +126,7 @@ impl Call<'_> {
 }
 
 /// Sends status 200 at once and events as they occur. Errors are reported in the trailer.
-fn streamed(running: RunningUpload) -> Answer {
+fn streamed(running: Entries) -> Answer {
     let lines = respond::lines_body(Bytes::new(), lines(running), SuccessTrailer::Absent);
     let mut answer = respond::document(StatusCode::OK, lines);
     answer.headers_mut().insert(CHUNKED_OUTPUT, HeaderValue::from_static("1"));
@@ -128,46 +135,83 @@ fn streamed(running: RunningUpload) -> Answer {
 }
 
 /// Sends the same lines when the upload has succeeded, because a proxy may drop the trailer.
-async fn spooled(running: RunningUpload, spools: &Spools) -> Result<Answer> {
+async fn spooled(running: Entries, spools: &Spools) -> Result<Answer> {
     let mut answer = respond::document(StatusCode::OK, spools.complete(Body::from_stream(lines(running))).await?);
     answer.headers_mut().insert(CHUNKED_OUTPUT, HeaderValue::from_static("1"));
     Ok(answer)
 }
 
-fn lines(running: RunningUpload) -> BoxStream<'static, Result<Bytes>> {
-    let lines = stream::unfold(Some(running), |running| async move {
-        let mut running = running?;
-        match running.events.recv().await {
-            Some(event) => {
-                let mut chunk = Vec::new();
-                append_go_json(&mut chunk, &added_json(event));
-                while let Ok(event) = running.events.try_recv() {
-                    append_go_json(&mut chunk, &added_json(event));
+fn lines(entries: Entries) -> BoxStream<'static, Result<Bytes>> {
+    let lines = stream::unfold(Some(entries), |entries| async move {
+        let mut entries = entries?;
+        let mut chunk = Vec::new();
+        let Some(entry) = entries.next().await else {
+            return match entries.finish().await {
+                Ok(last) => {
+                    append_go_json(&mut chunk, &last?);
+                    Some((Ok(Bytes::from(chunk)), None))
                 }
-                Some((Ok(Bytes::from(chunk)), Some(running)))
-            }
-            None => match running.finish().await {
-                Ok(_) => None,
                 Err(error) => Some((Err(error), None)),
-            },
+            };
+        };
+        append_go_json(&mut chunk, &entry);
+        while let Some(Some(entry)) = entries.next().now_or_never() {
+            append_go_json(&mut chunk, &entry);
         }
+        Some((Ok(Bytes::from(chunk)), Some(entries)))
     });
     lines.boxed()
 }
 
 /// Returns all events as one JSON array when the upload is complete, or `null` if there are none.
-async fn collected(mut running: RunningUpload) -> Result<Answer> {
-    let mut array = Vec::new();
-    let mut memory = running.budget.reservation();
-    while let Some(event) = running.events.recv().await {
+async fn collected(mut entries: Entries) -> Result<Answer> {
+    let append = |array: &mut Vec<u8>, entry: AddedJson| {
         array.push(if array.is_empty() { b'[' } else { b',' });
-        append_go_json(&mut array, &added_json(event));
+        append_go_json(array, &entry);
         array.pop(); // `append_go_json` ends with a newline
+    };
+    let mut array = Vec::new();
+    let mut memory = entries.running.budget.reservation();
+    while let Some(entry) = entries.next().await {
+        append(&mut array, entry);
         memory.resize(array.capacity()).await?;
     }
-    running.finish().await?;
+    if let Some(last) = entries.finish().await? {
+        append(&mut array, last);
+    }
     array.extend_from_slice(if array.is_empty() { b"null\n" } else { b"]\n" });
     Ok(respond::document(StatusCode::OK, array))
+}
+
+/// The objects of a response. If the request states its privacy, the last one waits until the peers obey.
+struct Entries {
+    running: RunningUpload,
+    /// Present if the request states its privacy.
+    reporter: Option<(Operations, User)>,
+    /// The object that may be the last one.
+    held: Option<AddedJson>,
+}
+
+impl Entries {
+    async fn next(&mut self) -> Option<AddedJson> {
+        loop {
+            let entry = added_json(self.running.events.recv().await?);
+            if self.reporter.is_none() {
+                return Some(entry);
+            }
+            if let Some(earlier) = self.held.replace(entry) {
+                return Some(earlier);
+            }
+        }
+    }
+
+    /// Returns the object that was held back, which says who can still read the content.
+    async fn finish(self) -> Result<Option<AddedJson>> {
+        let root = self.running.finish().await?.root;
+        let Some(((operations, user), last)) = self.reporter.zip(self.held) else { return Ok(None) };
+        let warnings = operations.privacy_warnings(&user, Subject::Pins(vec![root])).await;
+        Ok(Some(AddedJson { warnings, ..last }))
+    }
 }
 
 fn added_json(event: Event) -> AddedJson {
