@@ -6,6 +6,7 @@ mod customers;
 mod load;
 mod mirror;
 mod operator;
+mod privacy;
 mod router;
 mod stock;
 mod tenants;
