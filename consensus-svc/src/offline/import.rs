@@ -15,6 +15,7 @@ use pinfold_common::machine::member::Member;
 use pinfold_common::model::factors::Factors;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::Pin;
+use pinfold_common::model::privacy::has_private_request;
 use pinfold_common::model::requests::Requests;
 use pinfold_common::model::{identity, phrases};
 use pinfold_common::size::number_text;
@@ -27,6 +28,7 @@ use crate::error::Result;
 use crate::folder::state_folder::{Replacement, StateFolder, has_data};
 use crate::membership::{CLUSTER_ID_BYTES, founder_node_id};
 use crate::pinset::names::Names;
+use crate::pinset::privacy;
 use crate::pinset::versions;
 use crate::repin::plan::AWAITED;
 use crate::store::{InitialState, LogId, Membership, OfflineState, StateBuilder};
@@ -157,7 +159,7 @@ pub fn new_cluster(config: &Config, applied: LogId, lineage: u64) -> InitialStat
     let mut settings = versions::settings_of_new_state();
     crate::membership::invitations::end_earlier(&mut settings, node_id);
     if config.stores_in_kubo {
-        let mark = crate::pinset::privacy::kubo_mark(own.peer_id(), true);
+        let mark = privacy::kubo_mark(own.peer_id(), true);
         settings.insert(mark.key, mark.value);
     }
     InitialState {
@@ -301,6 +303,11 @@ async fn fill(
                 continue;
             }
         };
+        if has_private_request(&pin) && privacy::stores_in_kubo(&initial.settings, initial.own.peer_id()) {
+            let why = "this peer stores its blocks in Kubo, which cannot keep pins private; set ipfs.backend to embedded, \
+                or export with --without-privacy";
+            return Err(Failed::Input(pinfold_common::Error::invalid(why)));
+        }
         for request in Requests::without_labels(&pin).0 {
             heirs.note(request.owner.as_str(), request.needs.changed_seconds);
         }
