@@ -72,7 +72,9 @@ impl PrivacyFlags {
     }
 
     fn print(self, report: &PrivacyReport, is_private: bool, was_public: bool) {
-        if is_private && !self.private {
+        if is_private && self.public {
+            output::note("The name becomes public when it moves to this version.");
+        } else if is_private && !self.private {
             output::note(
                 "This content is private, by default or because an earlier pin is. Only --public changes that.",
             );

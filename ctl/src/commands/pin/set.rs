@@ -37,9 +37,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinSet) -> Outc
         return Err(Failure::local("changing pins", "specify at least one option to change, such as --replication 3"));
     }
     super::notes::expiry("the pins", change.expire_at_seconds.unwrap_or(0));
-    if arguments.options.privacy.private && !arguments.dry_run {
-        output::note("Whoever has fetched a pin while it was public keeps that copy, and may pass it on.");
-    }
+
     let selection = Selection::new(client, &arguments.filter).await?;
     let run = Run::of(arguments.dry_run);
     let mut bulk = Bulk::new(client, encoding, run, "changed");
@@ -48,8 +46,12 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinSet) -> Outc
 }
 
 async fn change_all(mut selection: Selection, change: &api::PinRequest, run: Run, bulk: &mut Bulk<'_>) -> Outcome {
+    let mut owes_warning = change.private() && matches!(run, Run::Real);
     while let Some(pins) = selection.next_chosen().await? {
         for Chosen { pin, owner } in pins {
+            if std::mem::take(&mut owes_warning) {
+                output::note("Whoever has fetched a pin while it was public keeps that copy, and may pass it on.");
+            }
             let name = match run {
                 // A dry run lists the current names, because the user may not recognise the pins by a new name.
                 Run::Dry => pin.options.map(|options| options.name),
