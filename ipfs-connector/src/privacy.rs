@@ -257,7 +257,9 @@ async fn describe(node: &EmbeddedNode, roots: &[Cid]) -> Result<PrivacyReply> {
         reply.obeys &= part.is_settled;
         reply.public_blocks += part.blocks;
     }
-    reply.has_public_root = node.needed(roots, Reader::Stranger).await?.iter().any(|(_, size)| size.is_some());
+    let for_strangers = roots.iter().zip(node.needed(roots, Reader::Stranger).await?);
+    reply.public_roots =
+        for_strangers.filter(|(_, (_, size))| size.is_some()).map(|(root, _)| root.to_bytes()).collect();
     reply.has_private_root = node.store().has_private(roots).await?;
     Ok(reply)
 }

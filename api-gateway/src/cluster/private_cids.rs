@@ -1,10 +1,13 @@
 //! Finds out which CIDs must not leave the cluster.
 
+use pinfold_common::Code;
 use pinfold_common::Result;
 use pinfold_common::content_address::other_version;
 use pinfold_common::ids::{Cid, parse_cid};
+use pinfold_common::model::names::{holding_name, payer};
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::privacy;
+use pinfold_common::model::requests::Requests;
 use pinfold_common::rpc::channel::call;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Consistency, RemovalsCall};
@@ -33,6 +36,25 @@ pub async fn removals(cluster: &Cluster, cid: Vec<u8>, user: Option<&str>) -> Re
     let request =
         RemovalsCall { selection: Some(Selection::Cid(cid)), user: user.map(str::to_owned), ..RemovalsCall::default() };
     Ok(call("list the removed pins", READ_DEADLINE, cluster.pins().removals(request)).await?.removals)
+}
+
+/// Makes the removed versions of names private that have become private since.
+pub async fn cover_versions(cluster: &Cluster, removals: &mut [Removal]) -> Result<()> {
+    for Removal { pin, owner, .. } in removals {
+        let (Some(pin), Some(label)) = (pin, holding_name(owner)) else { continue };
+        let name = match cluster.name(label, false).await {
+            Err(error) if error.code == Code::NotFound => continue,
+            name => name?,
+        };
+        if name.private && name.owner == payer(owner) {
+            let mut requests = Requests::of(pin);
+            for request in &mut requests.0 {
+                request.needs.privacy = Privacy::Private;
+            }
+            *pin = requests.part_of(pin);
+        }
+    }
+    Ok(())
 }
 
 /// Replaces the CIDs in a text that may be private. In a cluster that has had private content, only those of public

@@ -91,6 +91,8 @@ pub struct Query {
     pub privacy: Option<Privacy>,
     /// Selects only pins with a private request, even if they are public.
     pub has_private_request: bool,
+    /// Selects only pins with a private request whose holders are all among these peers.
+    pub private_only_on: Option<Peers>,
     pub order: Order,
     /// Whose labels apply, unless `owner` is set. A tenant finds only its own pins.
     pub viewer: Viewer,
@@ -132,6 +134,7 @@ impl Query {
             && self.metadata.iter().all(|wanted| metadata(&pin).contains(wanted))
             && self.privacy.is_none_or(|wanted| wanted.is_private() == is_private(&pin))
             && (!self.has_private_request || has_private_request(&pin))
+            && self.private_only_on.as_ref().is_none_or(|peers| is_private_only_on(entry, peers))
             && self.matches_replicas(entry, unreachable)
             && self.cids.as_ref().is_none_or(|cids| cids.contains(pin.cid()))
     }
@@ -177,6 +180,10 @@ impl Query {
         }
         if self.privacy == Some(Privacy::Private) || self.has_private_request {
             groups.push(vec![private_term()]);
+        }
+        if let Some(peers) = &self.private_only_on {
+            let terms_of_first = |first| (1..=peers.len()).map(move |count| private_holders_term(first, count));
+            groups.push(peers.iter().flat_map(terms_of_first).collect());
         }
         let wanted: Vec<TrackerStatus> = REPORTED.into_iter().filter(|status| self.statuses.matches(*status)).collect();
         match &self.peer {
@@ -244,6 +251,16 @@ fn has_owner(entry: &IndexedPin, owner: &str, viewer: &Viewer) -> bool {
     is_owner && viewer.tenant().is_none_or(|tenant| tenant == owner)
 }
 
+/// The holders of a pin with a private request. Empty for other pins, and for those on all peers.
+fn private_holders(entry: &IndexedPin) -> &[Vec<u8>] {
+    entry.pin.as_ref().filter(|pin| has_private_request(pin)).map_or(&[], |pin| &pin.allocations)
+}
+
+fn is_private_only_on(entry: &IndexedPin, peers: &Peers) -> bool {
+    let holders = private_holders(entry);
+    !holders.is_empty() && holders.iter().all(|holder| peers.contains(PeerBytes::of(holder)))
+}
+
 /// Replaces NUL characters, because SQLite's text functions ignore everything after them.
 fn searchable(text: &str) -> String {
     text.replace('\0', "\u{fffd}")
@@ -258,7 +275,9 @@ pub fn terms_of(entry: &IndexedPin) -> BTreeSet<i64> {
     let users = owners(entry).iter().map(|owner| payer(owner)).chain(entry.users.iter().map(|own| own.user.as_str()));
     let entries = entry.pin.iter().flat_map(metadata).chain(own_labels(entry).flat_map(|labels| &labels.metadata));
     let private = entry.pin.iter().any(has_private_request).then(private_term);
-    entries.map(metadata_term).chain(statuses).chain(users.map(owner_term)).chain(private).collect()
+    let holders = private_holders(entry);
+    let of_holders = holders.first().map(|first| private_holders_term(PeerBytes::of(first), holders.len()));
+    entries.map(metadata_term).chain(statuses).chain(users.map(owner_term)).chain(private).chain(of_holders).collect()
 }
 
 /// The sort key of a pin whose size is not known.
@@ -293,6 +312,10 @@ fn owners(entry: &IndexedPin) -> &[String] {
 
 fn private_term() -> i64 {
     term(&[b"private"])
+}
+
+fn private_holders_term(first: &PeerBytes, count: usize) -> i64 {
+    term(&[b"private", first, &(count as u64).to_be_bytes()])
 }
 
 fn owner_term(owner: &str) -> i64 {
@@ -404,6 +427,31 @@ mod tests {
                 let has_terms = query.terms(peers).iter().all(|group| group.iter().any(|term| terms.contains(term)));
                 assert!(has_terms || !expected, "{query:?} {peers:?}");
             }
+        }
+    }
+
+    /// A cluster may have millions of private pins, which a search for the unreachable ones must not read.
+    #[test]
+    fn private_pins_with_more_holders_than_silent_peers_are_no_candidates() {
+        for (holders, silent, is_candidate, is_match) in [
+            ("a", "a", true, true),
+            ("ba", "abc", true, true),
+            ("ac", "ab", true, false),
+            ("ab", "a", false, false),
+            ("b", "a", false, false),
+            ("", "a", false, false),
+        ] {
+            let mut entry = entry("x", &[]);
+            let pin = entry.pin.as_mut().unwrap();
+            pin.allocations = holders.bytes().map(|peer| vec![peer]).collect();
+            pin.options.as_mut().unwrap().private = Some(true);
+            let silent: Peers = silent.bytes().map(|peer| vec![peer].into()).collect();
+            let query = Query { private_only_on: Some(silent), ..Query::default() };
+
+            let terms = terms_of(&entry);
+            let has_terms =
+                query.terms(&Peers::new()).iter().all(|group| group.iter().any(|term| terms.contains(term)));
+            assert_eq!((has_terms, query.matches(&entry, &Peers::new())), (is_candidate, is_match), "{holders}");
         }
     }
 

@@ -6,7 +6,6 @@
 use std::time::{Duration, Instant};
 
 use pinfold_common::content_address::other_version;
-
 use pinfold_common::ids::Cid;
 use pinfold_common::model::names::pinned;
 use pinfold_common::model::pin::{Exposure, PinRequest, Privacy};
@@ -15,14 +14,14 @@ use pinfold_common::model::viewer::Viewer;
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::KeepersCall;
 use pinfold_proto::consensus::Consistency;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::{DefaultPrivacy, Name, Pin, PublishName, Requester};
 
 use super::Operations;
 use crate::auth::User;
 use crate::cluster::fanout::keepers;
-use crate::cluster::private_cids::removals;
-use crate::index::NameMatch;
-use crate::index::Query;
+use crate::cluster::private_cids::{cover_versions, removals};
+use crate::index::{NameMatch, Query};
 
 /// Time for which requests share one search for private pins on silent peers.
 const OUTAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
@@ -169,6 +168,7 @@ impl Operations {
         for cid in [*cid].into_iter().chain(other_version(cid)) {
             own.extend(removals(&self.cluster, cid.to_bytes(), Some(user_of(requester))).await?);
         }
+        cover_versions(&self.cluster, &mut own).await?;
         let last = own.into_iter().max_by_key(|removal| removal.index);
         Ok(last.and_then(|removal| removal.pin).is_some_and(|pin| privacy::is_private(&pin)))
     }
@@ -183,25 +183,26 @@ impl Operations {
         Ok(None)
     }
 
-    /// Whether a block belongs to pins or uploads that this user can see, and to no public one of these. Fails if only peers
-    /// that do not answer can tell.
+    /// Whether a block belongs to pins or uploads that this user can see, or to removed private ones, and to no public
+    /// one. Fails if only peers that do not answer can tell.
     pub(super) async fn is_within_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
         let tenant = requester.filter(|requester| requester.is_tenant).map(|requester| requester.user.clone());
         let call = KeepersCall { cid: cid.to_bytes(), user: tenant.clone(), only_public: false };
         let all = keepers(&self.cluster, &call).await;
-        if all.exist() {
+        if all.exist() || all.was_private {
             return Ok(!keepers(&self.cluster, &KeepersCall { only_public: true, ..call }).await.exist());
         }
 
         if !all.silent.is_empty() && self.has_private_only_on(Outage { silent: all.silent, tenant }).await? {
             let why = "this content may be part of a private pin whose peers do not answer; \
                 try again, or say --private or --public";
-            return Err(Error::unavailable(why));
+            // Clients would repeat the request silently if the error were a passing one.
+            return Err(Error::rejected(why));
         }
         Ok(false)
     }
 
-    /// Whether all copies of a private pin are on silent peers.
+    /// Whether all copies of a private pin may be on silent peers.
     async fn has_private_only_on(&self, outage: Outage) -> Result<bool> {
         let mut last = self.last_outage.lock().await;
         if let Some(known) =
@@ -211,12 +212,9 @@ impl Operations {
         }
 
         let viewer = outage.tenant.clone().map_or(Viewer::Anonymous, Viewer::Tenant);
-        let is_hidden = |pin: &Pin| {
-            let has_only_silent =
-                !pin.allocations.is_empty() && pin.allocations.iter().all(|peer| outage.silent.contains(peer));
-            has_only_silent && pin.stored && privacy::has_private_request(pin)
-        };
-        let hides_private = self.find_private(Query { viewer, ..Query::default() }, is_hidden).await? == Some(true);
+        let silent = outage.silent.iter().cloned().map(PeerBytes::from).collect();
+        let query = Query { viewer, private_only_on: Some(silent), ..Query::default() };
+        let hides_private = self.find_private(query, |pin| pin.stored).await?.unwrap_or(true);
         *last = Some(CheckedOutage { outage, checked: Instant::now(), hides_private });
         Ok(hides_private)
     }

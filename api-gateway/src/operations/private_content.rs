@@ -11,6 +11,7 @@ use pinfold_common::model::requests::Requests;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::model::{phrases, privacy};
 use pinfold_common::rpc::channel::call;
+use pinfold_common::rpc::wire_version::minor;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::Permission;
 use pinfold_proto::api::PrivacyReport;
@@ -144,6 +145,10 @@ impl Operations {
             if peer.state == PeerState::Away || silent.contains(&name) {
                 return (name, None);
             }
+            // A cluster with an older member has no private content.
+            if minor(&peer.wire_version) < privacy::PRIVACY_VERSION && !view.has_had_private {
+                return (name, Some(PrivacyReply { obeys: true, ..PrivacyReply::default() }));
+            }
             let mut holdings = self.cluster.streams().holdings(peer);
             (name, call("check the privacy", PEER_DEADLINE, holdings.privacy(request.clone())).await.ok())
         };
@@ -165,16 +170,19 @@ impl Operations {
         if private.is_empty() {
             return notes;
         }
-        for pin in private.iter().take(MAX_DESCRIBED) {
+        let is_served = |pin: &Pin| answers.replies.iter().any(|reply| reply.public_roots.contains(&pin.cid));
+        let public: Vec<&Pin> =
+            private.iter().copied().filter(|pin| !privacy::is_private(pin) || is_served(pin)).collect();
+        for pin in public.iter().take(MAX_DESCRIBED) {
             notes.extend(self.why_public(viewer, pin).await);
+        }
+        if viewer.tenant().is_none() && public.len() > MAX_DESCRIBED {
+            let others = phrases::count((public.len() - MAX_DESCRIBED) as u64, "further pin");
+            notes.push(format!("For similar reasons, strangers can still read {others}."));
         }
         let public_blocks = answers.replies.iter().map(|reply| reply.public_blocks).max().unwrap_or(0);
         if viewer.tenant().is_some() {
             notes.push("Files that another user or an administrator has pinned in public stay public.".to_owned());
-        } else if notes.is_empty() && answers.replies.iter().any(|reply| reply.has_public_root) {
-            notes.push(
-                "It stays public, because a public upload without a pin has it too; see `ctl uploads ls`.".to_owned(),
-            );
         } else if notes.is_empty() && public_blocks > 0 {
             let blocks = phrases::count(public_blocks, "block");
             notes.push(format!(
@@ -220,8 +228,12 @@ impl Operations {
         }
         let user = viewer.tenant().map(str::to_owned);
         let found = keepers(&self.cluster, &KeepersCall { cid: pin.cid.clone(), user, only_public: true }).await;
-        let keeper = cid_from_bytes(found.pins.first()?).ok()?;
-        Some(format!("It stays public, because the public pin {keeper} contains it: {cid}"))
+        let why = match found.pins.first() {
+            Some(keeper) => format!("the public pin {} contains it", cid_from_bytes(keeper).ok()?),
+            None if viewer.tenant().is_some() => return None,
+            None => "a public upload without a pin has it too (see `ctl uploads ls`)".to_owned(),
+        };
+        Some(format!("It stays public, because {why}: {cid}"))
     }
 
     /// Whether routers must not learn of a CID.

@@ -81,8 +81,16 @@ impl Operations {
         self.publish(user, request).await
     }
 
-    async fn commit_version(&self, user: &User, request: PublishName) -> Result<Name> {
+    async fn commit_version(&self, user: &User, mut request: PublishName) -> Result<Name> {
         user.require_publisher(&request.name)?;
+        // A leader with 0.5.0 would refuse the field, although it does just that.
+        if !self.has_had_private()
+            && !self.default_privacy(user.name()).is_private()
+            && !self.uploads.target.has_records()
+            && let Some(settings) = &mut request.settings
+        {
+            settings.private.take_if(|private| !*private);
+        }
         let object = format!("{} {}", request.name, text::cid(&request.cid));
         let operation = if request.preview { "store a preview" } else { "publish" };
         let default = self.privacy_of_deployment(user, &request).await?;

@@ -18,6 +18,7 @@ use pinfold_proto::{Permission, types};
 
 use super::{Operations, audit, privacy};
 use crate::auth::User;
+use crate::cluster::private_cids::cover_versions;
 use crate::cluster::{READ_DEADLINE, fanout};
 
 /// Whose removals a list has. Tenants always see only their own.
@@ -194,6 +195,7 @@ impl Operations {
         }
         removals.retain(|removal| !removal.purged);
         self.check_handover(&mut removals, give_back)?;
+        cover_versions(&self.cluster, &mut removals).await?;
         let mut pin = revived(&removals, user.name(), Timestamp::now())
             .ok_or_else(|| Error::rejected("the pin has been purged, so it cannot be restored"))?;
 

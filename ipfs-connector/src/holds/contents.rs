@@ -102,6 +102,7 @@ impl Holds {
         Ok(KeepersReply {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
+            was_private: user.is_none() && node.store().has_removed_private(cid).await?,
         })
     }
 }

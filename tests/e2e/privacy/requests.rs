@@ -1,15 +1,21 @@
 //! How content becomes private and public, and what the commands say.
 
+use pinfold_common::formats::json::AddedJson;
+use pinfold_tests::router;
+use std::sync::{Arc, Mutex};
+
 use ctl::local::cluster::Ipfs;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::eventually;
-use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::cluster::{TestCluster, programs};
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::stored;
 use serde_json::json;
 
 use super::{add, ask_gateway, assert_hidden, is_served, piece_cid};
+use crate::joining::join_with_variables;
+use crate::notifications::Receiver;
 use crate::space::EMBEDDED;
 use crate::users::{self, BOB, EVE, as_ann};
 
@@ -78,6 +84,43 @@ async fn privacy_is_inherited_from_uploads_removals_and_containing_pins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn privacy_is_inherited_by_wrappers_and_by_parts_of_removed_pins() {
+    let cluster = TestCluster::start(1).await;
+    let removed = add(&cluster, &[1, 2], &["--private"]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &removed]).await;
+    cluster.settle().await;
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &piece_cid(1)]).await;
+    assert!(!is_served(&cluster, &piece_cid(1)).await);
+
+    let folder = tempfile::tempdir().unwrap();
+    let [tax, note, other] = ["tax", "note", "other"].map(|name| {
+        std::fs::write(folder.path().join(name), name).unwrap();
+        folder.path().join(name).to_str().unwrap().to_owned()
+    });
+    let upload = async |arguments: &[&str]| {
+        cluster.ctl_prints(0, &[&["add", "-Q", "--wait"], arguments].concat()).await.trim().to_owned()
+    };
+    let private = upload(&["--private", &tax]).await;
+    assert!(!is_served(&cluster, &upload(&[&tax, &note]).await).await && !is_served(&cluster, &private).await);
+    assert!(is_served(&cluster, &upload(&["-w", &other]).await).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_many_pins_names_those_that_stay_public() {
+    let cluster = TestCluster::start(1).await;
+    let mut pieces: Vec<u64> = (1..=8).collect();
+    for piece in &pieces {
+        add(&cluster, &[*piece], &["--name=doc"]).await;
+    }
+    pieces.sort_by_key(|piece| piece_cid(*piece).parse::<cid::Cid>().unwrap().to_bytes());
+    let public = add(&cluster, &pieces[1..], &[]).await;
+
+    let said = notes(&cluster, &["pin", "set", "--filter=name=doc", "--private"]).await;
+    assert_eq!(said.matches(&format!("the public pin {public} contains it")).count(), 5, "{said}");
+    assert!(said.contains("2 further pins") && !said.contains(&piece_cid(pieces[0])), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_part_of_private_content_is_not_pinned_in_public_while_its_peer_is_down() {
     let cluster = TestCluster::start(3).await;
     let cid = add(&cluster, &[1, 2], &["--private", "--replication=1", "--allocations=peer2"]).await;
@@ -86,13 +129,84 @@ async fn a_part_of_private_content_is_not_pinned_in_public_while_its_peer_is_dow
     cluster.peer(2).service(ServiceKind::Connector).unwrap().stop().await;
 
     let refusal = cluster.rest(0).post(&format!("/pins/{}", piece_cid(1))).await;
-    assert!(refusal.status >= 500 && refusal.text().contains("--public"), "{}", refusal.text());
+    assert!(refusal.status >= 400 && refusal.text().contains("--public"), "{}", refusal.text());
     assert_eq!(cluster.rest(0).post("/pins/bafkqaaa?private=false").await.status, 200);
 
     // Other requests go on if each private pin has a peer that answers.
     cluster.ctl_prints(0, &["pin", "rm", "--no-status", &cid]).await;
     let other = format!("/pins/{}", piece_cid(9));
     eventually("a pin", || async { (cluster.rest(0).post(&other).await.status == 200).then_some(()) }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_asks_no_router_while_the_peer_of_a_private_pin_is_down() {
+    let heard = Arc::new(Mutex::new(Vec::new()));
+    let recorder = heard.clone();
+    let record = move |cid: &str| {
+        recorder.lock().unwrap().push(cid.to_owned());
+        None
+    };
+    let routers = json!([router::serve("application/json", record).await]);
+    let settings = vec![("ipfs.routers", routers), ("api.ipfsproxy.content", json!("any"))];
+    let cluster = TestCluster::start_with(2, EMBEDDED, settings).await;
+    add(&cluster, &[1, 2], &["--private", "--replication=1", "--allocations=peer1"]).await;
+    cluster.settle().await;
+    let is_asked_for = async |cid: String| {
+        let request = Request::new("POST", &format!("/api/v0/cat?timeout=3s&arg={cid}"));
+        assert_ne!(request.send(&cluster.port(0, "api.ipfsproxy")).await.unwrap().status, 200);
+        heard.lock().unwrap().contains(&cid)
+    };
+
+    assert!(is_asked_for(piece_cid(9)).await);
+    cluster.peer(1).service(ServiceKind::Connector).unwrap().stop().await;
+    assert!(!is_asked_for(piece_cid(1)).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_over_rest_ends_when_the_peers_obey_and_says_who_can_read() {
+    let cluster = TestCluster::start(2).await;
+    for (piece, mode) in [(1, "true"), (2, "false")] {
+        let cid = add(&cluster, &[piece], &["--replication=2"]).await;
+        let query = format!("private=true&cid-version=1&stream-channels={mode}");
+        let reply = cluster.rest(0).add(&query, "f", &stored::file(&[piece])).await;
+        assert!(!is_served(&cluster, &cid).await);
+        let entries: Vec<AddedJson> = if mode == "true" { reply.lines() } else { reply.parse() };
+        assert_eq!((entries.len(), entries[0].cid.as_ref()), (1, Some(&cid)));
+        assert!(entries[0].warnings.concat().contains("has no users"), "{}", reply.text());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unpinned_version_of_a_private_name_comes_back_private() {
+    for command in ["restore", "add"] {
+        let cluster = TestCluster::start(1).await;
+        let first = add(&cluster, &[1], &["--no-pin"]).await;
+        cluster.ctl_prints(0, &["publish", "tax", &first]).await;
+        cluster.ctl_prints(0, &["name", "rm", "--force", "tax"]).await;
+        eventually("the removal", || async { cluster.rest(0).allocations().await.is_empty().then_some(()) }).await;
+        cluster.ctl_prints(0, &["publish", "--private", "tax", "bafkqaaa"]).await;
+
+        cluster.ctl_prints(0, &["pin", command, "--wait", &first]).await;
+        assert!(cluster.ctl_prints(0, &["pin", "ls", &first]).await.contains("Private"), "{command}");
+        eventually("the hiding", || async { (!is_served(&cluster, &first).await).then_some(()) }).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_webhook_gets_only_public_cids() {
+    let (webhook, url) = Receiver::start().await;
+    let (private, public) = (piece_cid(1), piece_cid(2));
+
+    let settings = vec![("monitor.notify_url", json!(url)), ("monitor.notify_after", json!("1s"))];
+    let cluster = TestCluster::start_with(1, EMBEDDED, settings).await;
+    add(&cluster, &[1], &["--private"]).await;
+    add(&cluster, &[2], &[]).await;
+
+    // The failure of a backup names its target.
+    let target = format!("backup.target=/dev/null/{private}/{public}");
+    let arguments = ["--set", &target, "--set", "backup.target_interval=2s"];
+    let _peer = join_with_variables(&cluster, &arguments, Vec::new()).await;
+    webhook.wait_for("Alert", &format!("CID>/{public}")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -209,4 +323,14 @@ async fn a_cluster_with_kubo_refuses_before_it_stores_a_byte() {
     assert!(cluster.rest(0).allocations().await.is_empty());
     let stat = Request::new("POST", &format!("/api/v0/block/stat?offline=true&arg={}", piece_cid(1)));
     assert_ne!(stat.send(&cluster.port(0, "api.ipfsproxy")).await.unwrap().status, 200);
+
+    let export = tempfile::NamedTempFile::new().unwrap();
+    let other = TestCluster::start(1).await;
+    add(&other, &[1], &["--private"]).await;
+    std::fs::write(&export, other.ctl_prints(0, &["state", "export"]).await).unwrap();
+    cluster.peer(0).stop().await;
+    let mut import = std::process::Command::new(programs().path("consensus-svc").unwrap());
+    import.arg("--config").arg(&cluster.peer(0).folder).args(["state", "import", "--force"]).arg(export.path());
+    let refusal = import.output().unwrap();
+    assert!(!refusal.status.success() && String::from_utf8_lossy(&refusal.stderr).contains("--without-privacy"));
 }

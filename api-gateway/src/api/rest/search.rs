@@ -49,6 +49,7 @@ impl Call<'_> {
             cids: None,
             privacy: privacy(&self.query)?,
             has_private_request: false,
+            private_only_on: None,
             viewer: Default::default(),
             since: self.time("since", OfDay::Start)?,
             until: self.time("until", OfDay::End)?,

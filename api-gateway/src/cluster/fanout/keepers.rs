@@ -11,6 +11,8 @@ pub struct Keepers {
     /// The CIDs of some of the pins.
     pub pins: Vec<Vec<u8>>,
     pub has_uploads: bool,
+    /// The block is left from private content that has been removed.
+    pub was_private: bool,
     /// The IDs of the peers that have not answered.
     pub silent: Vec<Vec<u8>>,
 }
@@ -34,6 +36,7 @@ pub async fn keepers(cluster: &Cluster, call: &KeepersCall) -> Keepers {
             Ok(reply) => {
                 all.pins.extend(reply.pins);
                 all.has_uploads |= !reply.uploads.is_empty();
+                all.was_private |= reply.was_private;
             }
             Err(_) => all.silent.push(peer.peer_id.to_bytes()),
         }

@@ -1,15 +1,19 @@
 //! The privacy of an upload. Its blocks are private while it runs, so the decision can wait for its roots.
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use ipfs_unixfs::codec::DAG_PB;
+use ipfs_unixfs::{Block, Entity, EntityKind, Link, Verified};
 use pinfold_common::Result;
 use pinfold_common::ids::Cid;
 use pinfold_common::model::pin::{Exposure, Privacy};
 use pinfold_common::model::privacy::{exposure, has_private_request};
 
-use super::{AddContext, AddParams};
+use super::{AddContext, AddParams, Format};
 
 /// Number of roots whose privacy is looked up at the same time.
 const PARALLEL_LOOK_UPS: usize = 16;
+/// Maximum number of entries from which a wrapping folder inherits.
+const MAX_WRAPPED: usize = 1000;
 
 /// Whether an upload is known to be private before its first block.
 pub(super) fn is_private(context: &AddContext, params: &AddParams) -> bool {
@@ -37,6 +41,41 @@ pub(super) async fn of_roots(
 ) -> Result<Vec<Privacy>> {
     let decisions = stream::iter(roots).map(|(root, file_name)| of_root(context, params, root, file_name));
     decisions.buffered(PARALLEL_LOOK_UPS).try_collect().await
+}
+
+/// Whether a folder that only wraps the uploaded files must be private, because one of them would be. `block` is its
+/// first block, if that has been sent.
+pub(super) async fn wraps_private(
+    context: &AddContext,
+    params: &AddParams,
+    (root, file_name): (Cid, String),
+    block: Option<&Block>,
+) -> Result<bool> {
+    let is_own_pin = params.holder.is_none() && params.saved.is_empty() && params.format == Format::Unixfs;
+    if !is_own_pin || params.pin.privacy.is_some() || !may_be_private(context, params) || root.codec() != DAG_PB {
+        return Ok(false);
+    }
+    let data = match block.filter(|block| block.cid == root) {
+        Some(block) => Some(block.data.clone()),
+        None => context
+            .target
+            .read_blocks(vec![root])
+            .await
+            .ok()
+            .and_then(|mut blocks| blocks.pop())
+            .map(Verified::into_data),
+    };
+    let Some(Ok(Entity { kind: EntityKind::Directory(links), .. })) = data.map(|data| Entity::decode(&root, &data))
+    else {
+        return Ok(false);
+    };
+    // A wrapper has no name, or that of its only entry.
+    if !file_name.is_empty() && !matches!(&links[..], [only] if only.name == file_name) {
+        return Ok(false);
+    }
+    let entry = |link: &Link| (link.cid, String::from_utf8_lossy(&link.name).into_owned());
+    let entries = links.iter().take(MAX_WRAPPED).map(entry).collect();
+    Ok(of_roots(context, params, entries).await?.contains(&Privacy::Private))
 }
 
 async fn of_root(context: &AddContext, params: &AddParams, root: Cid, file_name: String) -> Result<Privacy> {

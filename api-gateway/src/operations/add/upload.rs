@@ -91,6 +91,8 @@ pub(super) struct Upload {
     reservation: Option<Reservation>,
     /// The names of the top-level entries.
     names: HashMap<Cid, String>,
+    /// It may be a wrapping folder. Only in uploads that can inherit their privacy.
+    last_block: Option<Block>,
 }
 
 impl Upload {
@@ -112,6 +114,7 @@ impl Upload {
             repeats: Repeats::default(),
             reservation: None,
             names: HashMap::new(),
+            last_block: None,
         }
     }
 
@@ -125,6 +128,9 @@ impl Upload {
         }
         if self.open.is_none() {
             self.open().await?;
+        }
+        if self.began_private {
+            self.last_block = Some(block.clone());
         }
         let before = self.size.bytes;
         self.size.add(&block);
@@ -395,6 +401,19 @@ impl Upload {
         Some(record::new(reservation, content, roots, self.params.keeps_unpinned))
     }
 
+    /// `last` is one of the roots.
+    async fn privacy_of(&self, roots: &[Cid], last: Cid) -> Result<HashMap<Cid, Privacy>> {
+        let labelled = |root: &Cid| (*root, self.file_name(root));
+        let decided = secrecy::of_roots(&self.context, &self.params, roots.iter().map(labelled).collect()).await?;
+        let mut privacy: HashMap<Cid, Privacy> = roots.iter().copied().zip(decided).collect();
+        if privacy.get(&last) == Some(&Privacy::Public)
+            && secrecy::wraps_private(&self.context, &self.params, labelled(&last), self.last_block.as_ref()).await?
+        {
+            privacy.insert(last, Privacy::Private);
+        }
+        Ok(privacy)
+    }
+
     /// Waits until the destinations have stored the blocks on disk, and pins the roots.
     async fn store_and_pin(mut self, mut roots: Vec<Cid>, dag: Dag) -> Result<Done> {
         let options = self.options();
@@ -423,9 +442,8 @@ impl Upload {
         };
         let user = requester.as_ref().map_or("", |owner| payer(&owner.user));
         let all_roots = [&roots[..], &[root]].concat();
-        let labelled = all_roots.iter().map(|root| (*root, self.file_name(root))).collect();
-        let privacy: HashMap<Cid, Privacy> = match secrecy::of_roots(&self.context, &self.params, labelled).await {
-            Ok(decided) => all_roots.iter().copied().zip(decided).collect(),
+        let privacy = match self.privacy_of(&all_roots, root).await {
+            Ok(privacy) => privacy,
             Err(error) => {
                 drop(sink);
                 self.pause().await;

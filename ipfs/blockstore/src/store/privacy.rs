@@ -9,7 +9,7 @@ use pinfold_base::Privacy;
 use serde_json::json;
 
 use super::{OpenHold, Store};
-use crate::graph::{Node, Release};
+use crate::graph::{Node, RESCUED_AT, Release};
 use crate::key::Key;
 use crate::lookup::{block_id, key_list};
 use crate::{Result, StoreError};
@@ -66,6 +66,17 @@ impl Store {
             " WHERE b.private AND b.holds > 0)"
         );
         let query = sqlx::query_scalar(query).bind(key_list(cids.iter().map(Key::of)));
+        self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
+    }
+
+    /// Whether a block is left from a private pin or upload that has ended. That of a failed upload has no time.
+    pub async fn has_removed_private(&self, cid: &Cid) -> Result<bool> {
+        let query = concat!(
+            "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
+            block_id!("j.value"),
+            " WHERE b.private AND b.holds = 0 AND b.size IS NOT NULL AND b.released_at > ?)"
+        );
+        let query = sqlx::query_scalar(query).bind(key_list([Key::of(cid)])).bind(RESCUED_AT);
         self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
     }
 

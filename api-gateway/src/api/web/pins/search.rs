@@ -185,6 +185,7 @@ impl Search {
             max_bytes: None,
             privacy: self.privacy,
             has_private_request: false,
+            private_only_on: None,
             order: self.order,
         }
     }
