@@ -319,7 +319,7 @@ fn decisions_are_pure_functions() {
     }
     let mut violations = Vec::new();
     for (file, text) in &files {
-        let reads_blocks = file.starts_with("ipfs/unixfs/src/content/");
+        let reads_blocks = ["ipfs/unixfs/src/content/", "ipfs/unixfs/src/edit/"].iter().any(|at| file.starts_with(at));
         let is_listed = PURE.iter().any(|module| file.starts_with(module)) && !reads_blocks;
         if is_listed || claims_to_be_pure(&module_docs(text)) {
             let code = code_of(file, text);

@@ -131,7 +131,7 @@ impl Links {
         put_field(LINK_NAME, name, &mut self.encoded);
         encode_key(LINK_TSIZE, WireType::Varint, &mut self.encoded);
         encode_varint(dag_bytes, &mut self.encoded);
-        self.dag_bytes += dag_bytes;
+        self.dag_bytes = self.dag_bytes.saturating_add(dag_bytes);
     }
 
     /// Size of the block that [`close`](Links::close) would create.
@@ -147,7 +147,7 @@ impl Links {
         begin_field(NODE_DATA, data_len, &mut encoded);
         unixfs.encode_raw(&mut encoded);
         let block = block(format, DAG_PB, encoded.freeze());
-        let dag_bytes = block.data.len() as u64 + self.dag_bytes;
+        let dag_bytes = self.dag_bytes.saturating_add(block.data.len() as u64);
         let node = Node { cid: block.cid, content_bytes, dag_bytes };
         (block, node)
     }

@@ -12,7 +12,7 @@ use super::shard::MURMUR3;
 use super::{Attributes, CidFormat, DirectorySize};
 
 /// Size above which a directory is sharded, the same as in Kubo.
-const SHARDING_THRESHOLD_BYTES: usize = 256 * 1024;
+pub(crate) const SHARDING_THRESHOLD_BYTES: usize = 256 * 1024;
 
 /// The entries of a directory, in a compact form, because a directory may have a million entries.
 #[derive(Debug, Default)]
@@ -104,11 +104,17 @@ pub struct DirectoryBlocks {
 struct Shard {
     /// Entries that are not in `links` yet, as a range of [`DirectoryBlocks::hashed`].
     pending: Range<usize>,
+    links: ShardLinks,
+    /// The index of this node in its parent.
+    index: usize,
+}
+
+/// The links of a HAMT node.
+#[derive(Debug)]
+pub(crate) struct ShardLinks {
     links: Links,
     /// One bit for each index that is in use.
     bits: Vec<u8>,
-    /// The index of this node in its parent.
-    index: usize,
 }
 
 impl DirectoryBlocks {
@@ -125,10 +131,9 @@ impl DirectoryBlocks {
         let shard = self.path.pop()?;
         let attributes = if self.path.is_empty() { self.attributes } else { Attributes::default() };
         let index = shard.index;
-        let (block, node) = shard.close(self.format, attributes);
+        let (block, node) = shard.links.close(self.format, attributes);
         if let Some(parent) = self.path.last_mut() {
-            let name = link_name(index, b"", self.format.sharding.fanout);
-            parent.links.push(&name, &node.cid.to_bytes(), node.dag_bytes);
+            parent.links.push(index, b"", &node.cid.to_bytes(), node.dag_bytes);
         }
         Some((block, node))
     }
@@ -150,13 +155,13 @@ impl Iterator for DirectoryBlocks {
 
             let index = index_at(*hash, level, fanout);
             let count = pending.partition_point(|(hash, _)| index_at(*hash, level, fanout) == index);
-            shard.bits[fanout / 8 - 1 - index / 8] |= 1 << (index % 8);
+
             let same = shard.pending.start..shard.pending.start + count;
             shard.pending.start = same.end;
 
             if count == 1 {
                 let EntryRef { name, cid, dag_bytes } = self.entries.get(*first);
-                shard.links.push(&link_name(index, name, fanout), cid, dag_bytes);
+                shard.links.push(index, name, cid, dag_bytes);
             } else if level + 1 < max_levels(fanout) {
                 self.path.push(Shard::new(same, index, fanout));
             } else {
@@ -169,15 +174,28 @@ impl Iterator for DirectoryBlocks {
 
 impl Shard {
     fn new(pending: Range<usize>, index: usize, fanout: usize) -> Shard {
-        Shard { pending, links: Links::default(), bits: vec![0; fanout / 8], index }
+        Shard { pending, links: ShardLinks::new(fanout), index }
+    }
+}
+
+impl ShardLinks {
+    pub(crate) fn new(fanout: usize) -> ShardLinks {
+        ShardLinks { links: Links::default(), bits: vec![0; fanout / 8] }
     }
 
-    fn close(self, format: CidFormat, attributes: Attributes) -> (Block, Node) {
+    /// Adds the link with the next index. `name` is empty if it leads to a child node.
+    pub(crate) fn push(&mut self, index: usize, name: &[u8], cid: &[u8], dag_bytes: u64) {
+        let fanout = self.bits.len() * 8;
+        self.bits[fanout / 8 - 1 - index / 8] |= 1 << (index % 8);
+        self.links.push(&link_name(index, name, fanout), cid, dag_bytes);
+    }
+
+    pub(crate) fn close(self, format: CidFormat, attributes: Attributes) -> (Block, Node) {
         let first_byte = self.bits.iter().position(|byte| *byte != 0).unwrap_or(self.bits.len());
         let unixfs = UnixFs {
             data: Some(Bytes::copy_from_slice(&self.bits[first_byte..])),
             hash_type: Some(MURMUR3),
-            fanout: Some(format.sharding.fanout as u64),
+            fanout: Some(self.bits.len() as u64 * 8),
             ..UnixFs::new(UnixFsKind::HamtShard)
         };
         self.links.close(format, &unixfs.with(attributes), 0)
@@ -185,12 +203,12 @@ impl Shard {
 }
 
 /// Number of levels after which all bits of a hash are used.
-fn max_levels(fanout: usize) -> usize {
+pub(crate) fn max_levels(fanout: usize) -> usize {
     (u64::BITS / fanout.ilog2()) as usize
 }
 
 /// Returns the bits of the hash that select a child at this level. Level 0 uses the most significant bits.
-fn index_at(hash: u64, level: usize, fanout: usize) -> usize {
+pub(crate) fn index_at(hash: u64, level: usize, fanout: usize) -> usize {
     let bits = fanout.ilog2();
     (hash << (level as u32 * bits) >> (u64::BITS - bits)) as usize
 }

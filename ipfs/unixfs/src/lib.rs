@@ -1,5 +1,6 @@
 //! UnixFS, the format of files and directories on IPFS. Converts files to blocks with the same CIDs as Kubo, decodes
-//! blocks, and reads and writes CAR files. [`content`] reads whole files from any source of blocks.
+//! blocks, and reads and writes CAR files. [`content`] reads whole files from any source of blocks, and [`edit`]
+//! changes folders.
 
 pub mod car;
 mod chunker;
@@ -9,6 +10,7 @@ mod convert;
 mod dag;
 mod directory;
 mod document;
+pub mod edit;
 mod file;
 mod file_node;
 mod format;

@@ -70,6 +70,19 @@ impl Shard {
         self.links.iter().filter_map(|link| self.child(link))
     }
 
+    pub(crate) fn fanout(&self) -> usize {
+        1 << self.bits
+    }
+
+    /// Each child with its index and its size, or `None` for a link without an index.
+    pub(crate) fn indexed_children(&self) -> impl Iterator<Item = Option<(usize, Child, u64)>> {
+        self.links.iter().map(|link| {
+            let digits = std::str::from_utf8(link.name.get(..self.digits)?).ok()?;
+            let index = usize::from_str_radix(digits, 16).ok().filter(|index| *index < self.fanout())?;
+            Some((index, self.child(link)?, link.dag_bytes))
+        })
+    }
+
     fn child(&self, link: &Link) -> Option<Child> {
         if link.name.len() < self.digits {
             return None;
