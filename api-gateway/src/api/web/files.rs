@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Link;
+use ipfs_unixfs::content::has_same_content;
 use ipfs_unixfs::content::{Change, Entry, EntryKind, changes, describe, list, load, resolve};
 use maud::{Markup, html};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -164,7 +165,10 @@ pub async fn show_changes(web: &Web, visitor: &Visitor, text: &str, query: &Quer
     let mut rows = Vec::new();
     let is_complete = loop {
         match timeout_at(deadline, found.try_next()).await.ok().transpose()? {
-            Some(Some(change)) if rows.len() < ROWS_PER_PAGE => rows.push(change),
+            Some(Some(change)) if rows.len() < ROWS_PER_PAGE => {
+                let is_touched = matches!(timeout_at(deadline, has_same_content(&blocks, &change)).await, Ok(Ok(true)));
+                rows.push((change, is_touched));
+            }
             Some(None) => break true,
             Some(Some(_)) | None => break false,
         }
@@ -178,7 +182,7 @@ pub async fn show_changes(web: &Web, visitor: &Visitor, text: &str, query: &Quer
             section.card {
                 table {
                     thead { tr { th scope="col" { "Path" } th scope="col" { "Change" } th.number scope="col" { "Size" } } }
-                    tbody { @for change in &rows { (change_row(change)) } }
+                    tbody { @for (change, is_touched) in &rows { (change_row(change, *is_touched)) } }
                 }
             }
         } @else if is_complete {
@@ -188,11 +192,12 @@ pub async fn show_changes(web: &Web, visitor: &Visitor, text: &str, query: &Quer
     Ok(Content { title: format!("Changes in {name}"), section: Section::Pins, pace: Pace::Never, markup })
 }
 
-fn change_row(change: &Change) -> Markup {
+fn change_row(change: &Change, is_touched: bool) -> Markup {
     let path = bstr::join("/", &change.path);
     let (tone, what) = match (&change.old, &change.new) {
         (None, _) => (Tone::Good, "added"),
         (_, None) => (Tone::Bad, "removed"),
+        (Some(_), Some(_)) if is_touched => (Tone::Good, "same content"),
         (Some(_), Some(_)) => (Tone::Warning, "changed"),
     };
     html! {

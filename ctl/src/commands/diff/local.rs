@@ -15,12 +15,11 @@ use pinfold_client::upload::{Walk, failed};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Difference, Kind};
+use super::{Difference, Kind, PARALLEL_FILES};
 use crate::cli::ContentPath;
 use crate::client::{Failure, Outcome};
 
 const QUEUED_ENTRIES: usize = 1024;
-const PARALLEL_FILES: usize = 8;
 
 struct LocalEntry {
     path: PathBuf,

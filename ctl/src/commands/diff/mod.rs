@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bstr::BString;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use ipfs_unixfs::content::{Entry, EntryKind, changes};
+use ipfs_unixfs::content::{Change, Entry, EntryKind, ReadError, changes, has_same_content};
 use pinfold_client::download::{ClusterBlocks, explain, resolve};
 use pinfold_client::upload::{Selection, Walk};
 use pinfold_common::Error;
@@ -23,6 +23,7 @@ use crate::output;
 
 /// 1 and 2 mean that the command has failed.
 const EXIT_DIFFERENT: u8 = 3;
+const PARALLEL_FILES: usize = 8;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Diff {
@@ -40,6 +41,9 @@ pub struct Diff {
 enum Kind {
     Added,
     Changed,
+    /// Only its attributes or its blocks differ.
+    #[serde(rename = "changed")]
+    Touched,
     Removed,
 }
 
@@ -55,6 +59,8 @@ struct DifferenceJson {
     change: Kind,
     path: String,
     folder: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    same_content: bool,
 }
 
 #[expect(clippy::large_enum_variant, reason = "there are two for each command")]
@@ -88,17 +94,9 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Diff) -> Outcom
             (Side::Cluster(old_path, old, old_meaning), Side::Cluster(path, new, new_meaning)) => {
                 check_not_local(&arguments.old, &old_path, old_meaning, &arguments.new)?;
                 check_not_local(&arguments.new, &path, new_meaning, &arguments.old)?;
-                let found = changes(blocks, Some(old), Some(new)).map_err(|error| explain(&path, error));
-                let difference = |change: ipfs_unixfs::content::Change| {
-                    let kind = match (&change.old, &change.new) {
-                        (None, _) => Kind::Added,
-                        (_, None) => Kind::Removed,
-                        (Some(_), Some(_)) => Kind::Changed,
-                    };
-                    let is_folder = change.new.or(change.old).is_some_and(|entry| entry.kind == EntryKind::Folder);
-                    Difference { path: change.path, kind, is_folder }
-                };
-                return print_all(encoding, found.map_ok(difference)).await;
+                let found = changes(blocks.clone(), Some(old), Some(new)).map_ok(|change| difference(&blocks, change));
+                return print_all(encoding, found.try_buffered(PARALLEL_FILES).map_err(|error| explain(&path, error)))
+                    .await;
             }
             (Side::Cluster(stored, top, _), Side::Local(folder)) => (stored, top, folder, Kind::Added),
             (Side::Local(folder), Side::Cluster(stored, top, _)) => (stored, top, folder, Kind::Removed),
@@ -108,6 +106,18 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Diff) -> Outcom
         };
     check_stored(client, &stored).await?;
     print_all(encoding, local::compare(blocks, stored, top, folder, walk, of_local)).await
+}
+
+async fn difference(blocks: &ClusterBlocks, change: Change) -> Result<Difference, ReadError> {
+    let kind = match (&change.old, &change.new) {
+        (None, _) => Kind::Added,
+        (_, None) => Kind::Removed,
+        // The blocks of a file may be gone although its folder is not.
+        (Some(_), Some(_)) if has_same_content(blocks, &change).await.unwrap_or(false) => Kind::Touched,
+        (Some(_), Some(_)) => Kind::Changed,
+    };
+    let is_folder = change.new.or(change.old).is_some_and(|entry| entry.kind == EntryKind::Folder);
+    Ok(Difference { path: change.path, kind, is_folder })
 }
 
 /// Fails if a word may stand for a local folder. Otherwise, the user would believe that this folder is in the cluster. The
@@ -155,11 +165,17 @@ async fn print_all(encoding: Encoding, differences: impl Stream<Item = Outcome<D
         is_equal = false;
         let path = if path.is_empty() { ".".to_owned() } else { BString::from(bstr::join("/", path)).to_string() };
         let printed = if encoding == Encoding::Json {
-            output::print_json(&DifferenceJson { change: kind, path, folder: is_folder })
+            output::print_json(&DifferenceJson {
+                change: kind,
+                path,
+                folder: is_folder,
+                same_content: kind == Kind::Touched,
+            })
         } else {
             let word = match kind {
                 Kind::Added => "added",
                 Kind::Changed => "changed",
+                Kind::Touched => "touched",
                 Kind::Removed => "removed",
             };
             output::print(&format!("{word:<7} {}{}\n", output::one_line(&path), if is_folder { "/" } else { "" }))
