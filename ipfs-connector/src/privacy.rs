@@ -211,9 +211,10 @@ impl PrivacyFollower {
         }
     }
 
+    /// The caller has waited for `min_index`.
     pub async fn report(&self, request: PrivacyCall) -> Result<PrivacyReply> {
         let roots: Vec<Cid> = request.roots.iter().map(|root| cid_from_bytes(root)).collect::<Result<_, _>>()?;
-        self.tracker.wait_for_index(request.min_index).await;
+
         if *self.tracker.store.position().borrow() < request.min_index {
             return Err(Error::unavailable("this peer has not got the change yet").into());
         }

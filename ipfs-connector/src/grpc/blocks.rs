@@ -40,7 +40,7 @@ impl Blocks for BlocksService {
         let put = self.0.uploads.store(messages.boxed()).await;
         self.0.trigger.hit();
         match put {
-            Ok(Stored { report, hold, parts, verdict }) => {
+            Ok(Stored { report, hold, parts, verdict, edit }) => {
                 metrics::gauge!("cluster_blocks_put").increment(1.0);
                 metrics::gauge!("cluster_blocks_added").increment(report.blocks as f64);
                 metrics::gauge!("cluster_blocks_added_size").increment(report.bytes as f64);
@@ -48,7 +48,7 @@ impl Blocks for BlocksService {
                 let (complete, dag_bytes) = match verdict {
                     Some(Received::Complete { bytes }) => (Some(true), bytes),
                     Some(Received::Incomplete) => (Some(false), None),
-                    None => (None, None),
+                    None => (None, edit.bytes),
                 };
                 let PutReport { blocks, bytes, .. } = report;
                 let parts = parts.iter().map(Cid::to_bytes).collect();
@@ -62,6 +62,7 @@ impl Blocks for BlocksService {
                     dag_bytes,
                     parts,
                     cannot_keep,
+                    whole: edit.whole,
                 }))
             }
             Err(error) => {

@@ -14,6 +14,7 @@ use pinfold_proto::connector::{
     IncompleteReply, KeepersCall, KeepersReply, LacksCall, LacksReply, MeasureCall, MeasureReply, ProvidesCall,
     ProvidesReply, RemaindersCall, RemaindersReply, RemoveBlockCall, RemoveBlockReply, VerifyCall,
 };
+use pinfold_proto::connector::{OverlapCall, OverlapReply};
 use pinfold_proto::connector::{PrivacyCall, PrivacyReply};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Verification;
@@ -66,6 +67,12 @@ impl Holdings for HoldingsService {
         let tracker = &self.0.tracker;
         let sizes = if only_roots { tracker.measure_roots(&items).await } else { tracker.measure(&items).await? };
         Ok(Response::new(MeasureReply { sizes }))
+    }
+
+    async fn overlap(&self, request: Request<OverlapCall>) -> Result<Response<OverlapReply>, Status> {
+        let OverlapCall { newer, older } = request.into_inner();
+        let node = self.0.node.embedded().ok_or_else(|| Status::unavailable("this peer has no embedded node"))?;
+        Ok(Response::new(crate::holds::contents::overlap(node, cid_from_bytes(&newer)?, optional_cid(&older)?).await?))
     }
 
     async fn incomplete(&self, request: Request<IncompleteCall>) -> Result<Response<IncompleteReply>, Status> {
@@ -160,6 +167,8 @@ impl Holdings for HoldingsService {
 
     async fn privacy(&self, request: Request<PrivacyCall>) -> Result<Response<PrivacyReply>, Status> {
         check_count(request.get_ref().roots.len())?;
+        self.0.tracker.wait_for_index(request.get_ref().min_index).await;
+        self.0.collector.holds.review_edits().await?;
         Ok(Response::new(self.0.privacy.report(request.into_inner()).await?))
     }
 

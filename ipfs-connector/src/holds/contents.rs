@@ -2,19 +2,23 @@
 
 use std::collections::HashSet;
 
+use ipfs_node::EmbeddedNode;
 use ipfs_node::Reader;
 use ipfs_node::Stage;
 use ipfs_unixfs::{is_leaf, stored_links};
 use pinfold_common::Cid;
+use pinfold_common::model::names::payer;
 use pinfold_common::model::privacy;
 use pinfold_common::model::reservation::{as_raw, root_key};
 use pinfold_common::model::viewer::part_of_user;
+use pinfold_proto::connector::OverlapReply;
 use pinfold_proto::connector::{ContentsReply, KeepersReply};
 use pinfold_proto::types::Pin;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
 use super::Holds;
+use super::edits::is_of_edit;
 use crate::error::Result;
 use crate::hold_table::record_of;
 use crate::node::{IpfsNode, NodeError};
@@ -98,13 +102,30 @@ impl Holds {
             |item: &Item| owned::belongs_to(item, user) && (reader == Reader::Member || is_public_for(item, user));
         let pins = owned::select(&self.tracker, holders.pins(), counts).await?;
         let mut holds = self.table.get(&holders.holds()).await?;
-        holds.retain(|hold| Stage::UNPINNED.contains(&hold.stage) && user.is_none_or(|user| user == hold.user));
+        holds.retain(|hold| {
+            (Stage::UNPINNED.contains(&hold.stage) || is_of_edit(hold))
+                && user.is_none_or(|user| user == payer(&hold.user))
+        });
         Ok(KeepersReply {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
             was_private: user.is_none() && node.store().has_removed_private(cid).await?,
         })
     }
+}
+
+/// Measures the first DAG, and what it shares with the second one.
+pub async fn overlap(node: &EmbeddedNode, newer: Cid, older: Option<Cid>) -> Result<OverlapReply> {
+    let size = async |roots: &[Cid]| -> Result<u64> {
+        let stored: Vec<Cid> = roots.iter().copied().filter(|root| !ipfs_unixfs::is_identity(root)).collect();
+        let contents = node.store().contents_below_all(&stored, u64::MAX).await?;
+        let whole = contents.filter(|contents| contents.lacking == 0);
+        Ok(whole.ok_or_else(|| pinfold_common::Error::not_found("this peer has no complete copy"))?.bytes)
+    };
+    let newer_bytes = size(&[newer]).await?;
+    let Some(older) = older else { return Ok(OverlapReply { newer_bytes, shared_bytes: 0 }) };
+    let apart_bytes = newer_bytes + size(&[older]).await?;
+    Ok(OverlapReply { newer_bytes, shared_bytes: apart_bytes.saturating_sub(size(&[newer, older]).await?) })
 }
 
 /// Whether a pin has a public request, of this user if there is one.

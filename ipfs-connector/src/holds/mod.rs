@@ -5,6 +5,7 @@
 //! takes its place while a member has 0.5.0.
 
 pub mod contents;
+mod edits;
 mod previous;
 mod records;
 mod review;
@@ -26,10 +27,11 @@ use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::space_client::SpaceClient;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::ReservationsCall;
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Mutex, Notify, RwLock, watch};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
+pub use self::edits::HeldEdit;
 pub use self::unpinned::Unpinned;
 use crate::error::Result;
 use crate::hold_table::{Table, parse_cids};
@@ -62,6 +64,8 @@ pub struct Inner {
     started_at: i64,
     /// Locked during a comparison.
     progress: Mutex<Progress>,
+    /// Read while the hold of an edit gets the privacy of its name.
+    edit_turn: RwLock<()>,
 }
 
 #[derive(Default)]
@@ -95,6 +99,7 @@ impl Holds {
             review: watch::Sender::default(),
             has_new: Notify::new(),
             progress: Mutex::default(),
+            edit_turn: RwLock::default(),
         }))
     }
 
@@ -139,6 +144,7 @@ impl Holds {
         if is_slow_due {
             progress.slow_work_at = Some(Instant::now());
             outcome = self.end_unpaid_uploads().await.and(self.end_forgotten().await).and(self.end_removed().await);
+            outcome = outcome.and(self.review_edits().await);
         }
         let has_unpinned = stages.iter().any(|stage| *stage >= Stage::Unrecorded);
         if is_slow_due || has_unpinned || progress.compared_log.is_none() {

@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 
 use self::gathering::{Gathered, gather};
 use crate::error;
-use crate::holds::{Holds, Unpinned};
+use crate::holds::{HeldEdit, Holds, Unpinned};
 use crate::kubo::directory;
 use crate::node::KUBO_CANNOT_HIDE;
 use crate::node::{Block, Blocks, NodeError, PutReport, Result};
@@ -61,6 +61,7 @@ pub struct Stored {
     pub parts: Vec<Cid>,
     /// `None` if the content has not been checked.
     pub verdict: Option<Verdict>,
+    pub edit: HeldEdit,
 }
 
 impl Uploads {
@@ -114,6 +115,13 @@ impl Uploads {
         blocks: Blocks,
         received: &Mutex<Received>,
     ) -> error::Result<Stored> {
+        if let Some(edit) = &terms.edit {
+            let upload = offers::begin(node, key, &terms).await?;
+            let report = upload.put(blocks).await?;
+            let roots = received.lock().roots();
+            let edit = self.holds.hold_edit(node, upload, edit, &roots).await?;
+            return Ok(Stored { report, hold: edit.hold, edit, ..Stored::default() });
+        }
         let gathered = if key.is_empty() { gather(blocks).await } else { Gathered::Unfinished(blocks) };
         let root = received.lock().only_pinned_root();
         let blocks = match (gathered, root) {

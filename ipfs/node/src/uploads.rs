@@ -25,6 +25,7 @@ pub struct Upload {
 /// How much effort the size of a DAG is worth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measuring {
+    Never,
     IfQuick,
     Always,
 }
@@ -77,7 +78,9 @@ impl EmbeddedNode {
             return Ok(Received::Incomplete);
         }
 
-        let [root] = roots else { return Ok(Received::Complete { bytes: None }) };
+        let ([root], Measuring::IfQuick | Measuring::Always) = (roots, measuring) else {
+            return Ok(Received::Complete { bytes: None });
+        };
         let max_links = if measuring == Measuring::Always { u64::MAX } else { QUICK_LINKS };
         let contents = store.contents_below(root, max_links).await?;
         Ok(Received::Complete { bytes: contents.map(|contents| contents.bytes) })

@@ -103,6 +103,7 @@ impl Reservation {
     pub fn terms_for_peers(&self) -> Option<UploadTerms> {
         let Terms { upload, has_quota, holds_own_blocks, .. } = &self.shared.terms;
         let terms = UploadTerms {
+            edit: None,
             reservation: upload.id,
             payer: has_quota.then(|| upload.owner.clone()),
             holds_own_blocks: *holds_own_blocks,

@@ -49,17 +49,26 @@ impl Store {
 
     /// The same for a DAG without a pin. Also returns `None` if its root is not stored.
     pub async fn contents_below(&self, root: &Cid, max_links: u64) -> Result<Option<Contents>> {
-        let [root] = &Node::roots(root, PinMode::Recursive)[..] else { return Ok(None) };
-        let query = concat!(
-            "SELECT 0, n.id, state = 2, EXISTS (SELECT 1 FROM links WHERE parent = n.id), ifnull(size, 0), checked_at
-            FROM blocks b CROSS JOIN nodes n ON n.id = b.id * 8 + ?1 WHERE b.id = ",
-            block_id!("?2")
-        );
-        let query = sqlx::query_as(query).bind(root.codec).bind(root.key.for_lookup());
-        match self.shared.run("describe a DAG", query.fetch_optional(&self.shared.database.readers)).await? {
-            Some(link) => self.describe(vec![link], max_links).await,
-            None => Ok(None),
+        self.contents_below_all(&[*root], max_links).await
+    }
+
+    /// The same for a few DAGs together.
+    pub async fn contents_below_all(&self, roots: &[Cid], max_links: u64) -> Result<Option<Contents>> {
+        let mut links = Vec::new();
+        for root in roots {
+            let [root] = &Node::roots(root, PinMode::Recursive)[..] else { return Ok(None) };
+            let query = concat!(
+                "SELECT 0, n.id, state = 2, EXISTS (SELECT 1 FROM links WHERE parent = n.id), ifnull(size, 0), checked_at
+                FROM blocks b CROSS JOIN nodes n ON n.id = b.id * 8 + ?1 WHERE b.id = ",
+                block_id!("?2")
+            );
+            let query = sqlx::query_as(query).bind(root.codec).bind(root.key.for_lookup());
+            match self.shared.run("describe a DAG", query.fetch_optional(&self.shared.database.readers)).await? {
+                Some(link) => links.push(link),
+                None => return Ok(None),
+            }
         }
+        self.describe(links, max_links).await
     }
 
     /// `links` are those of a pin, which fit into one query.

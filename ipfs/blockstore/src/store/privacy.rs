@@ -142,7 +142,7 @@ impl Store {
         self.settle_privacy().await
     }
 
-    pub(super) async fn set_privacy(&self, holds: &[u64], privacy: Privacy) -> Result<()> {
+    pub async fn set_privacy(&self, holds: &[u64], privacy: Privacy) -> Result<()> {
         let work = async {
             let mut writing = self.shared.begin().await?;
             writing.set_privacy(&Vec::from_iter(holds.iter().map(|id| id.cast_signed())), privacy).await?;
