@@ -161,8 +161,12 @@ impl Model {
         let stays = |other: Key| other.file != key.file && (key.name.is_none() || other.name != key.name);
         // The uploads that a request contains give way to it.
         let is_beside = |uploaded: Content| !content.blocks().contains(&uploaded.file.root());
-        let least_bytes =
-            self.least_for_requests(key.owner, stays) + self.least_for_uploads(key.owner, is_beside) + bytes;
+        // A version need not pay again for what it shares with the current one.
+        let current = key.name.and_then(|name| self.pinset.names.get(&name)?.versions.last());
+        let shared_bytes = current.map_or(0, |file| file.whole().size_bytes() * copies);
+        let least_bytes = self.least_for_requests(key.owner, stays)
+            + self.least_for_uploads(key.owner, is_beside)
+            + bytes.saturating_sub(shared_bytes);
         if grows && self.quota_bytes(key.owner).is_some_and(|quota| least_bytes > quota) {
             return Refusal;
         }

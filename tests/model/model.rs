@@ -244,9 +244,18 @@ impl Model {
         let of_file = |file: File| {
             let own = self.requests().filter(|(key, _)| key.owner == owner && key.file == file && counts(*key));
             let complete = own.filter(|(_, request)| request.has_reached(Progress::Complete));
-            complete.map(|(key, request)| key.charge_bytes(&request)).max()
+            complete.map(|(key, request)| self.unshared_bytes(key, &request)).max()
         };
         File::all().filter_map(of_file).sum()
+    }
+
+    /// The charge for a request, without what an old version may share with later ones.
+    fn unshared_bytes(&self, key: Key, request: &Request) -> u64 {
+        let versions = self.pinset.names.values().filter(|site| site.owner == key.owner).flat_map(|site| {
+            site.versions.iter().skip_while(|file| **file != key.file).filter(|file| **file != key.file)
+        });
+        let shared = blocks_of(versions.map(|file| file.whole()));
+        key.content(request).blocks().difference(&shared).map(|block| block.size_bytes()).sum::<u64>() * request.copies
     }
 
     /// The same for uploads without a pin. They pay in full even if they share blocks, unless they have the same root.

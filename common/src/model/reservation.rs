@@ -92,6 +92,11 @@ pub fn hash_of_dags(roots: &[Cid]) -> Vec<u8> {
     hash(roots.iter().map(Vec::as_slice))
 }
 
+/// The same for an upload that waits for an edit. It shares its record with no other kind of upload.
+pub fn hash_for_edit(roots: &[Cid]) -> Vec<u8> {
+    hash([&b"edit"[..], &hash_of_dags(roots)])
+}
+
 /// A short hash of a block as one codec reads it, under which the records with this root are found.
 pub fn root_key(cid: &Cid) -> u64 {
     id_of_key(&hash([&cid.codec().to_be_bytes()[..], &cid.hash().to_bytes()])).unwrap_or_default()

@@ -20,6 +20,7 @@ use pinfold_common::model::request::{Owner, Succession};
 use pinfold_common::model::requests::Requests;
 use pinfold_common::model::requests::has_both_modes;
 use pinfold_common::shutdown::Shutdown;
+use pinfold_common::time::Timestamp;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
@@ -33,6 +34,7 @@ use crate::coordinator::object_users;
 use crate::coordinator::proposal::{self, Proposal};
 use crate::copies::{Awaited, CopySize, Inquiry};
 use crate::pinset::PeerTable;
+use crate::pinset::names::is_being_edited;
 use crate::pinset::owners::{self, Successor};
 use crate::store::Facts;
 
@@ -79,7 +81,8 @@ struct Round<'a> {
 impl Round<'_> {
     /// Does what can be done now for a page of unfinished pins.
     async fn finish(&mut self, pins: Vec<types::Pin>) -> Result<()> {
-        self.mark_stored(pins.iter().filter(|pin| needs_mark(pin)).collect()).await?;
+        let is_due = |pin: &&types::Pin| needs_mark(pin) && !is_being_edited(pin, &self.facts.names, Timestamp::now());
+        self.mark_stored(pins.iter().filter(is_due).collect()).await?;
         self.mark_roots(&pins).await?;
         self.attribute_objects(&pins).await?;
         self.end_predecessors(pins.into_iter().filter(|pin| successors(pin).next().is_some()).collect()).await

@@ -24,7 +24,9 @@ use super::rules::{self, RuleContext};
 use crate::cluster::changes;
 use crate::pinset::owners;
 use crate::pinset::privacy;
+use crate::pinset::tally::counted_copies;
 use crate::space::limits::{self, Freed};
+use crate::space::sharing;
 use crate::store::{Facts, ObjectUsers};
 
 pub enum Proposal {
@@ -95,6 +97,7 @@ fn ending(call: &UnpinCall, pin: &types::Pin) -> storage::Unpin {
         spares_others: call.purge && is_for_one_user,
         request_key: Vec::new(),
         removed_owner: None,
+        is_passing: call.is_passing,
     }
 }
 
@@ -209,7 +212,11 @@ fn draft_pin(
     if is_charged {
         let object_users = draft.existing.as_deref().map_or(&[][..], |pin| rows.object_users.of(pin));
         let owner = owners::name_of(requester);
-        let freed = freed_by(&draft, owner, rows, facts, ledger.books.storing);
+        let mut freed = freed_by(&draft, owner, rows, facts, ledger.books.storing);
+        if let Some(sent_bytes) = request.upload.as_ref().and_then(|upload| upload.sent_bytes) {
+            let shared = shared_with_current(&draft, owner, sent_bytes, facts, ledger.books.storing);
+            freed.bytes = freed.bytes.saturating_add(shared);
+        }
         ledger.admit(payer(owner), &draft, object_users, freed, request.upload.as_ref())?;
         quotas::meter(&mut draft, Some(payer(owner)), &facts.accounts, &facts.names);
     }
@@ -277,5 +284,20 @@ fn freed_by(draft: &Draft, owner: &str, rows: Rows, facts: &Facts, storing: u64)
     }
     let versions = limits::outgoing_versions(&facts.names, owner, draft.pin.cid());
     let pins = versions.iter().filter_map(|cid| rows.pins.get(cid));
-    pins.map(|pin| freed(pin, &|request| request.owner.is(owner))).fold(Freed::default(), Freed::and)
+    let all = pins.map(|pin| freed(pin, &|request| request.owner.is(owner))).fold(Freed::default(), Freed::and);
+    Freed {
+        bytes: all.bytes.saturating_sub(sharing::discount_for(&facts.names, payer(owner), storing, &versions)),
+        ..all
+    }
+}
+
+/// The charge for what a new version is expected to share with the current one, if that stays.
+fn shared_with_current(draft: &Draft, owner: &str, sent_bytes: u64, facts: &Facts, storing: u64) -> u64 {
+    let name = holding_name(owner).and_then(|label| facts.names.get(label));
+    let outgoing = limits::outgoing_versions(&facts.names, owner, draft.pin.cid());
+    let current = name.and_then(|name| name.versions.first()).filter(|current| !outgoing.contains(current.cid()));
+    let bytes = draft.pin.size_bytes.saturating_sub(sent_bytes).min(current.map_or(0, |current| current.size_bytes));
+    let requests = Requests::without_labels(&draft.pin);
+    let copies = requests.of_owner(owner).map_or(0, |own| counted_copies(own.needs.copies.max_factor(), storing));
+    bytes.saturating_mul(copies)
 }

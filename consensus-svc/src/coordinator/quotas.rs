@@ -53,7 +53,8 @@ impl Ledger<'_> {
         freed: Freed,
         upload: Option<&Upload>,
     ) -> Result<()> {
-        let Some(user) = limited(&self.books.accounts, name) else { return Ok(()) };
+        let is_admitted = upload.is_some_and(|upload| upload.is_admitted);
+        let Some(user) = limited(&self.books.accounts, name).filter(|_| !is_admitted) else { return Ok(()) };
         let charge = |pin: &Pin| charges(pin, &Requests::without_labels(pin), object_users).remove(name);
         let share = |pin: &Pin| charge(pin).map_or(Tally::default(), |own| own.tally(pin));
         let old = draft.existing.as_deref().map_or(Tally::default(), share);
@@ -82,7 +83,7 @@ impl Ledger<'_> {
         let bytes = |tally| charged_bytes(tally, self.books.storing);
         let needed = bytes(new).saturating_sub(bytes(old));
         let mut charge = self.books.charge(name);
-        charge.pinned_bytes = bytes(used).saturating_sub(freed.bytes);
+        charge.pinned_bytes = self.books.pinned_bytes(name, used).saturating_sub(freed.bytes);
         charge.uploads.retain(|other| upload.is_none_or(|upload| other.id != upload.reservation));
         let is_unknown = has_unknown_size && adds_pin;
         charge.give_way(

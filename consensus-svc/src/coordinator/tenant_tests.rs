@@ -162,7 +162,14 @@ impl World {
     fn books(&self) -> crate::space::charges::Books {
         let View { accounts, reservations, unpinned_sums: unpinned, .. } = self.view.clone();
         let tallies = self.tallies().into();
-        crate::space::charges::Books { accounts, tallies, reservations, unpinned, storing: PEERS.into() }
+        crate::space::charges::Books {
+            accounts,
+            tallies,
+            names: Default::default(),
+            reservations,
+            unpinned,
+            storing: PEERS.into(),
+        }
     }
 
     fn tallies(&self) -> Tallies {

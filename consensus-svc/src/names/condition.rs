@@ -38,6 +38,8 @@ fn holds(change: &Change, read: &Name, now: &Name) -> bool {
         | Change::Configure(_)
         | Change::Remove(_)
         | Change::Restore(_)
+        | Change::BeginEdit(_)
+        | Change::CommitEdit(_)
         | Change::Checked(_)
         | Change::Outranked(_) => read.revision == now.revision,
     }

@@ -1,7 +1,7 @@
 //! Decides how a request changes a name. Contains only pure functions.
 
 use pinfold_common::ids::optional_cid;
-use pinfold_common::model::names::{self, no_such_name, pinned};
+use pinfold_common::model::names::{self, keeps_by_time, no_such_name, pinned};
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::size::size_text;
 use pinfold_common::time::Timestamp;
@@ -12,10 +12,11 @@ use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::configure_name::Existence;
 use pinfold_proto::types::{MirrorPart, Name, NameVersion, PublishName, PublishSettings, ReleasedVersion, Requester};
 
+use super::bursts;
 use super::publishing::{propose, publish};
 use super::records::{self, next_sequence};
 use super::settings::{self, MAX_VERSIONS};
-use crate::pinset::names::Names;
+use crate::pinset::names::{Names, has_edit_fields};
 use crate::pinset::owners::{name_of, restricted_user};
 use crate::pinset::share;
 
@@ -37,7 +38,8 @@ pub fn subject(change: &Change) -> &str {
     match change {
         Change::Publish(publish) | Change::PublishList(publish) => &publish.name,
         Change::Configure(configure) => &configure.name,
-        Change::Remove(name) => name,
+        Change::Remove(name) | Change::BeginEdit(name) => name,
+        Change::CommitEdit(edit) => &edit.name,
         Change::Restore(name) => &name.name,
         Change::Checked(checked) => &checked.name,
         Change::Outranked(outranked) => &outranked.name,
@@ -67,6 +69,11 @@ pub fn decide(change: &Change, context: &Context) -> Result<Name> {
         name.records.extend(removed.records.iter().cloned());
     }
     records::end_link(&before, &mut name, context.now)?;
+    if (name.replication_factor_min, name.replication_factor_max)
+        != (before.replication_factor_min, before.replication_factor_max)
+    {
+        name.versions.iter_mut().for_each(|version| version.overlap = None);
+    }
     Ok(with_releases(&before, name, context.now))
 }
 
@@ -82,6 +89,8 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
         Change::Configure(configure) => configure.existence(),
         Change::Publish(_) | Change::Restore(_) => Existence::Any,
         Change::Remove(_)
+        | Change::BeginEdit(_)
+        | Change::CommitEdit(_)
         | Change::PublishList(_)
         | Change::Checked(_)
         | Change::Outranked(_)
@@ -150,6 +159,8 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
             let settings = apply_due_settings(name, request, context)?;
             publish(name, &PublishName { settings, ..request.clone() }, user, now)?;
         }
+        Change::BeginEdit(_) => bursts::check_editable(name)?,
+        Change::CommitEdit(edit) => bursts::commit(name, edit, user, now)?,
         Change::Configure(request) => {
             settings::configure(name, request, context.names, context.requester, context.new_key)?;
         }
@@ -323,6 +334,8 @@ pub fn moved(before: &Name, all: &Names, size_bytes: u64, now: Timestamp) -> Nam
     if let Some(mut pending) = name.pending.take() {
         if let Some(asked) = pending.settings.take() {
             settings::apply_accepted(&mut name, &asked, all);
+            // A member with the previous release could not store this.
+            name.is_keep_chosen &= has_edit_fields(before);
         }
         name.previews.retain(|preview| preview.cid != pending.cid);
         // An approval must not apply again when a later list returns to the approved one.
@@ -337,16 +350,20 @@ pub fn moved(before: &Name, all: &Names, size_bytes: u64, now: Timestamp) -> Nam
 
 /// Stops keeping the versions beyond the newest ones, and notes the CIDs that the name no longer needs. The newest version
 /// with files stays in any case.
-fn with_releases(before: &Name, mut name: Name, now: Timestamp) -> Name {
+pub fn with_releases(before: &Name, mut name: Name, now: Timestamp) -> Name {
     let mut kept: Vec<CidBytes> = Vec::new();
     let with_files = name.versions.iter().find(|version| version.kept && !version.is_empty).cloned();
+    let keeps_all = keeps_by_time(&name);
+    if keeps_all {
+        bursts::thin_out(&mut name.versions);
+    }
     name.versions.truncate(MAX_VERSIONS as usize);
     if let Some(with_files) = with_files.as_ref().filter(|version| !name.versions.contains(version)) {
         name.versions.pop();
         name.versions.push(with_files.clone());
     }
     for version in &mut name.versions {
-        let has_place = kept.len() < name.keep as usize || with_files.as_ref() == Some(version);
+        let has_place = keeps_all || kept.len() < name.keep as usize || with_files.as_ref() == Some(version);
         if version.kept && has_place && !kept.contains(version.cid()) {
             kept.push(version.cid().clone());
         }
@@ -357,7 +374,8 @@ fn with_releases(before: &Name, mut name: Name, now: Timestamp) -> Name {
     name.released.retain(|released| !kept.contains(released.cid()));
     for cid in pinned(before).filter(|cid| !kept.contains(cid)) {
         if name.released.iter().all(|released| released.cid() != cid) {
-            name.released.push(ReleasedVersion { cid: cid.to_vec(), since_seconds: now.seconds });
+            let is_passing = bursts::is_passing(before, &name, cid);
+            name.released.push(ReleasedVersion { cid: cid.to_vec(), since_seconds: now.seconds, is_passing });
         }
     }
     name

@@ -1,11 +1,15 @@
 //! Names that point to the newest complete version of some content. A version is pinned before the name lists it, and
 //! unpinned only after the name has let go of it. In between, nobody can unpin it.
 //!
-//! [`decide`], [`publishing`] and [`settings`] compute the new state of a name, and [`upkeep`] moves names on the leader.
+//! [`decide`], [`publishing`], [`bursts`] and [`settings`] compute the new state of a name. On the leader, [`upkeep`] moves
+//! names, [`edits`] commits edits, and [`overlaps`] measures what versions share.
 
+mod bursts;
 mod condition;
 mod decide;
+mod edits;
 mod mirror_pins;
+mod overlaps;
 mod pace;
 mod publishing;
 mod records;
@@ -18,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::ids::{cid_from_bytes, peers_from_bytes};
-use pinfold_common::model::names::{current, holder, key, no_such_name, pinned};
+use pinfold_common::model::names::{EDITS_VERSION, current, holder, key, no_such_name, pinned};
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::pin::{PinOptions, PinRequest, check_requester};
 use pinfold_common::model::requests::Requests;
@@ -32,24 +36,27 @@ use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::{Name, Requester, Role, User};
 
 use self::decide::{Context, decide, subject};
-use crate::cluster::{Cluster, Origin, Retry, unreadable};
+use crate::cluster::{Cluster, Leader, Origin, Retry, unreadable};
 use crate::coordinator::Coordinator;
 use crate::pinset::Outcome;
 use crate::pinset::names::Names;
 use crate::pinset::owners::restricted_user;
-use crate::pinset::privacy;
+use crate::pinset::{privacy, versions};
 use crate::space::charges;
 use crate::space::limits::account;
 use crate::store::Facts;
 
 /// Maximum time for which a reader waits for a change.
 const WATCH_TIME: Duration = Duration::from_secs(10);
+/// Maximum time for which a consistent read waits for the leader. Reads also work without one.
+const LEADER_TIME: Duration = Duration::from_secs(2);
 
 pub struct Registry {
     cluster: Arc<Cluster>,
     coordinator: Coordinator,
     /// Locked while a name or one of its pins changes, so that no release overtakes a new version with the same CID.
     turn: tokio::sync::Mutex<mirror_pins::LastPinned>,
+    edit_turns: edits::Turns,
 }
 
 /// Returns a name as clients see it.
@@ -97,9 +104,29 @@ fn check_heir(facts: &Facts, label: &str) -> Result<()> {
     }
 }
 
+fn pin_options(name: &Name) -> PinOptions {
+    PinOptions {
+        name: name.name.clone(),
+        replication_factor_min: name.replication_factor_min,
+        replication_factor_max: name.replication_factor_max,
+        privacy: Some(Privacy::of(name.private)),
+        ..PinOptions::default()
+    }
+}
+
+/// Leaves out what a member with the previous release could not store, and what no user has asked for.
+fn forget_edit_fields(name: &mut Name) {
+    name.is_keep_chosen = false;
+    for version in name.versions.iter_mut().chain(&mut name.pending).chain(&mut name.previews) {
+        version.burst = None;
+        version.overlap = None;
+        version.shape = None;
+    }
+}
+
 impl Registry {
     pub fn new(cluster: Arc<Cluster>, coordinator: Coordinator) -> Registry {
-        Registry { cluster, coordinator, turn: tokio::sync::Mutex::default() }
+        Registry { cluster, coordinator, turn: tokio::sync::Mutex::default(), edit_turns: edits::Turns::default() }
     }
 
     fn names(&self) -> Arc<Names> {
@@ -108,6 +135,10 @@ impl Registry {
 
     pub async fn read(&self, request: ReadNamesCall) -> Result<ReadNamesReply> {
         self.cluster.wait_applied(request.min_index).await?;
+        if request.is_consistent && self.cluster.leadership.borrow().leader != Leader::Nobody {
+            let catching_up = async { self.cluster.wait_applied(self.cluster.read_index(Origin::Own).await?).await };
+            let _ = tokio::time::timeout(LEADER_TIME, catching_up).await;
+        }
         let mut facts = self.cluster.state.watch_facts();
         let is_news = |facts: &Arc<Facts>| request.known_stamp != Some(stamp(facts));
         // After a timeout, the reply has the same stamp and no names.
@@ -137,17 +168,21 @@ impl Registry {
     fn admit<'a>(&self, request: &'a ChangeNameCall) -> Result<(&'a Change, Option<Requester>)> {
         let change = request.change.as_ref().ok_or_else(|| Error::invalid("change: missing"))?;
         let requester = check_requester(request.requester.clone())?;
-        if matches!(change, Change::Publish(_) | Change::Configure(_) | Change::Remove(_) | Change::Restore(_)) {
+        let is_edit = matches!(change, Change::BeginEdit(_) | Change::CommitEdit(_));
+        if is_edit {
+            edits::check_members(&self.cluster.state.facts())?;
+        }
+        if is_edit
+            || matches!(change, Change::Publish(_) | Change::Configure(_) | Change::Remove(_) | Change::Restore(_))
+        {
             self.coordinator.check_writable()?;
             if requester.is_none() && !self.cluster.state.facts().accounts.users.is_empty() {
                 return Err(Error::new(Code::Unauthenticated, "this cluster has users: the request needs credentials"));
             }
         }
         // Other users must not learn that.
-        if let Change::Publish(publish) = change
-            && restricted_user(requester.as_ref()).is_none()
-        {
-            check_heir(&self.cluster.state.facts(), &publish.name)?;
+        if (is_edit || matches!(change, Change::Publish(_))) && restricted_user(requester.as_ref()).is_none() {
+            check_heir(&self.cluster.state.facts(), subject(change))?;
         }
         Ok((change, requester))
     }
@@ -181,7 +216,7 @@ impl Registry {
         privacy::check_members(&facts.settings, &facts.peers)
     }
 
-    /// A follower forwards the request to the leader. It is repeated if the leader changes.
+    /// A follower forwards the request to the leader. It is repeated if the leader changes, except for an edit.
     pub async fn change(&self, request: ChangeNameCall, origin: Origin) -> Result<ChangeNameReply> {
         let (change, requester) = self.admit(&request)?;
         if let Change::Publish(publish) | Change::PublishList(publish) = change {
@@ -193,10 +228,32 @@ impl Registry {
             let is_removed = facts.names.get(subject(change)).is_none_or(|name| name.removed);
             is_removed.then(ChangeNameReply::default)
         };
-        let retry =
-            if matches!(change, Change::Remove(_)) { Retry::UnlessDone(&reply_if_removed) } else { Retry::Always };
-        let as_leader = |term| self.change_as_leader(term, change, requester.as_ref(), &request);
+        let retry = match change {
+            Change::Remove(_) => Retry::UnlessDone(&reply_if_removed),
+            // A repetition would look like a conflict, after which the gateway applies the edit a second time.
+            Change::CommitEdit(_) => Retry::Never,
+            _ => Retry::Always,
+        };
+        let as_leader = |term| self.change_in_turn(term, change, requester.as_ref(), &request);
         self.cluster.at_leader(origin, &request, retry, as_leader).await
+    }
+
+    async fn change_in_turn(
+        &self,
+        term: u64,
+        change: &Change,
+        requester: Option<&Requester>,
+        request: &ChangeNameCall,
+    ) -> Result<ChangeNameReply> {
+        let begins_edit = matches!(change, Change::BeginEdit(_));
+        if begins_edit {
+            self.edit_turns.begin(subject(change)).await;
+        }
+        let changed = self.change_as_leader(term, change, requester, request).await;
+        if matches!(change, Change::CommitEdit(_)) || (begins_edit && changed.is_err()) {
+            self.edit_turns.end(subject(change));
+        }
+        changed
     }
 
     async fn change_as_leader(
@@ -218,6 +275,9 @@ impl Registry {
         let context = Context { names: &names, requester, now: Timestamp::now(), new_key: &new_key, default_privacy };
         let before = names.get(subject(change)).map(Arc::as_ref);
         let mut after = decide(change, &context)?;
+        if !versions::all_have(&self.cluster.state.facts().peers, EDITS_VERSION) {
+            forget_edit_fields(&mut after);
+        }
         self.check_privacy(&after)?;
         if let Some(read) = as_read {
             condition::check(change, read, before)?;
@@ -234,9 +294,12 @@ impl Registry {
                 charges::check_version(&self.cluster, &after, publish.cid()).await?;
             }
         }
-        // Restored pins keep the copies that they had, even if the default of this cluster is another one.
-        let is_restore = matches!(change, Change::Restore(_));
-        let pinning = if is_restore { self.pin_missing(&after).await } else { self.pin_changes(before, &after).await };
+        let pinning = match change {
+            // Restored pins keep the copies that they had, even if the default of this cluster is another one.
+            Change::Restore(_) => self.pin_missing(&after).await,
+            Change::CommitEdit(edit) if before != Some(&after) => self.pin_edit(edit, &mut after).await,
+            _ => self.pin_changes(before, &after).await,
+        };
         if let Err(error) = pinning {
             let Change::Checked(report) = change else { return Err(error) };
             // The owner has to learn why the name stays behind, for example because of a quota.
@@ -245,6 +308,9 @@ impl Registry {
         }
 
         let mut index = if before == Some(&after) { read_index } else { self.commit(term, &after).await? };
+        if matches!(change, Change::CommitEdit(_)) && before != Some(&after) {
+            self.unpin_passing(&after).await;
+        }
         if after.removed {
             // If this fails, the upkeep finishes the removal.
             index = self.release(term, &after.name).await.unwrap_or(index).max(index);
@@ -270,7 +336,8 @@ impl Registry {
 
     /// The versions that a name has given up, but that are still pinned for it. A restore can bring back such pins.
     async fn leftovers<'a>(&self, name: &'a Name) -> Result<Vec<&'a CidBytes>> {
-        let mut found: Vec<&CidBytes> = name.released.iter().map(|version| version.cid()).collect();
+        let waiting = name.released.iter().filter(|version| !version.is_passing);
+        let mut found: Vec<&CidBytes> = waiting.map(|version| version.cid()).collect();
         for cid in name.versions.iter().map(|version| version.cid()) {
             if found.contains(&cid) || pinned(name).any(|kept| kept == cid) {
                 continue;
@@ -300,13 +367,7 @@ impl Registry {
     async fn pin(&self, name: &Name, cids: Vec<&CidBytes>) -> Result<()> {
         let previous = self.cluster.state.get(current(name)).await.map_err(unreadable)?;
         let preferred = peers_from_bytes(&previous.unwrap_or_default().allocations)?;
-        let options = PinOptions {
-            name: name.name.clone(),
-            replication_factor_min: name.replication_factor_min,
-            replication_factor_max: name.replication_factor_max,
-            privacy: Some(Privacy::of(name.private)),
-            ..PinOptions::default()
-        };
+        let options = pin_options(name);
         let mut seen = HashSet::new();
         let mut requests = Vec::new();
         for cid in cids.into_iter().filter(|cid| seen.insert(*cid)) {

@@ -4,7 +4,7 @@ use pinfold_common::model::names::{current, text};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::ids::CidBytes;
-use pinfold_proto::types::{Name, NameVersion, PublishName};
+use pinfold_proto::types::{Name, NameVersion, PublishName, Shape};
 
 /// Maximum number of versions that wait to be unpinned.
 const MAX_RELEASED: usize = 1000;
@@ -40,6 +40,8 @@ pub fn publish(name: &mut Name, request: &PublishName, user: &str, now: Timestam
         restores: if name.versions.iter().any(is_restored) { request.restores } else { 0 },
         settings: request.settings.clone(),
         is_empty: request.is_empty,
+        shape: request.shape.clone().or_else(|| known_shape(name, request.cid())),
+
         ..NameVersion::default()
     };
     if request.preview {
@@ -47,6 +49,9 @@ pub fn publish(name: &mut Name, request: &PublishName, user: &str, now: Timestam
     }
     if request.cid == current(name) {
         name.previews.retain(|preview| preview.cid != request.cid);
+        if let Some(burst) = name.versions.first_mut().and_then(|current| current.burst.as_mut()) {
+            burst.is_closed = true;
+        }
     }
     match name.pending.as_mut().filter(|pending| pending.cid == request.cid) {
         Some(pending) => {
@@ -57,7 +62,12 @@ pub fn publish(name: &mut Name, request: &PublishName, user: &str, now: Timestam
     }
 }
 
-fn next_number(name: &Name) -> u64 {
+/// A rollback or a promotion does not say how its version was made.
+fn known_shape(name: &Name, cid: &CidBytes) -> Option<Shape> {
+    name.previews.iter().chain(&name.versions).find(|version| version.cid() == cid)?.shape.clone()
+}
+
+pub fn next_number(name: &Name) -> u64 {
     name.versions.first().map_or(0, |current| current.number).saturating_add(1)
 }
 

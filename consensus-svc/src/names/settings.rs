@@ -2,7 +2,7 @@
 
 use pinfold_common::ids::{cid_from_bytes, optional_cid, peer_from_bytes};
 use pinfold_common::model::factors::Factors;
-use pinfold_common::model::names::{self, current, key, parse_followed, pinned, text};
+use pinfold_common::model::names::{self, DEFAULT_KEEP, current, key, parse_followed, pinned, text};
 use pinfold_common::model::pin::MAX_USER_BYTES;
 use pinfold_common::model::pin_filter::Condition;
 use pinfold_common::{Code, Error, Result, domain};
@@ -14,7 +14,7 @@ use crate::pinset::owners::restricted_user;
 
 /// Number of versions in the history.
 pub const MAX_VERSIONS: u32 = 50;
-const DEFAULT_KEEP: u32 = 3;
+
 /// Lists change often, and a mirror must still find the one that it has resolved.
 const KEPT_LISTS: u32 = 10;
 const DEFAULT_TTL_SECONDS: u32 = 60;
@@ -61,6 +61,8 @@ pub fn configure(
     }
     set_source(name, request)?;
     name.keep = request.keep.unwrap_or(name.keep);
+    // Any other number shows by itself that it was chosen.
+    name.is_keep_chosen = request.keep.map_or(name.is_keep_chosen, |keep| keep == DEFAULT_KEEP);
     name.site = request.site.unwrap_or(name.site);
     name.private = request.private.unwrap_or(name.private);
     if let Some(waiting) =

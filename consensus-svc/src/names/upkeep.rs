@@ -5,19 +5,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::Result;
 use pinfold_common::backoff::Backoff;
 use pinfold_common::model::names::current;
 use pinfold_common::model::names::holder;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Code, Result};
-use pinfold_proto::consensus::UnpinCall;
+
 use pinfold_proto::types::{Name, Pin, ReleasedVersion};
 use tokio::time::timeout;
 
-use super::{Registry, decide, records};
+use super::{Registry, bursts, decide, records};
 use crate::cluster::holdings::Extent;
-use crate::cluster::{Origin, unreadable};
+use crate::cluster::unreadable;
 use crate::copies::{Awaited, CopySize, Inquiry};
 use crate::space::limits::limited;
 
@@ -57,7 +57,7 @@ impl Registry {
                 }
             }
         };
-        shutdown.race(work).await;
+        shutdown.race(async { tokio::join!(work, self.measure_versions()) }).await;
     }
 
     /// Unpins the released versions that are due, and forgets expired records. Unless `is_verified`, also
@@ -71,6 +71,9 @@ impl Registry {
             let _turn = self.turn.lock().await;
             self.commit(term, &name).await?;
         }
+        if bursts::without_old(name, Timestamp::now().seconds).is_some() {
+            self.release_old(term, name).await?;
+        }
         if is_verified {
             return Ok(());
         }
@@ -79,19 +82,25 @@ impl Registry {
         self.pin_missing(&name).await
     }
 
+    /// A clock that the other voters do not confirm releases nothing.
+    async fn release_old(&self, term: u64, name: &Name) -> Result<()> {
+        let now = Timestamp::now();
+        let Ok(until) = crate::clocks::read(&self.cluster, now.seconds).await.expired_until() else { return Ok(()) };
+        if let Some(after) = bursts::without_old(name, until) {
+            let _turn = self.turn.lock().await;
+            self.commit(term, &decide::with_releases(name, after, now)).await?;
+        }
+        Ok(())
+    }
+
     /// Unpins the released versions that are due, and returns the log index. The caller has the turn.
     pub(super) async fn release(&self, term: u64, label: &str) -> Result<u64> {
         let Some(mut name) = self.names().get(label).map(|name| name.as_ref().clone()) else { return Ok(0) };
         let (due, waiting): (Vec<_>, Vec<_>) =
             name.released.iter().cloned().partition(|released| self.is_due(&name, released));
         name.released = waiting;
-        for released in due {
-            let call = UnpinCall { cid: released.cid, requester: Some(holder(&name)), ..UnpinCall::default() };
-            if let Err(error) = self.coordinator.unpin(call, Origin::Forwarded).await
-                && !matches!(error.code, Code::NotFound | Code::PermissionDenied)
-            {
-                return Err(error);
-            }
+        for released in &due {
+            self.unpin(&name, released).await?;
         }
         self.commit(term, &name).await
     }
@@ -159,6 +168,6 @@ impl Registry {
         let is_overtaken = name.pending.is_some() || name.released.last() != Some(released);
         // A time in the future counts too, because the clock of an earlier leader may have been wrong.
         let has_waited = Timestamp::now().seconds.abs_diff(released.since_seconds) >= RELEASE_DELAY_SECONDS;
-        name.removed || has_waited || (has_quota && is_overtaken)
+        name.removed || has_waited || (has_quota && is_overtaken && !released.is_passing)
     }
 }

@@ -4,11 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pinfold_common::model::names::{holder, holding_name, pinned};
+use pinfold_common::time::Timestamp;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::SetName;
-use pinfold_proto::types::Name;
+use pinfold_proto::types::{Name, Pin};
 
 use super::{Outcome, Refusal, View};
+
+/// Time after an edit in which the next one is expected.
+const EDITING_SECONDS: u64 = 2;
 
 pub type Names = BTreeMap<String, Arc<Name>>;
 
@@ -46,6 +50,22 @@ pub(super) fn orphan(view: &mut View, index: u64, user: &str) {
 pub fn needing<'a>(names: &'a Names, owner: &str, cid: &CidBytes) -> Option<&'a Name> {
     let name = names.get(holding_name(owner)?)?;
     (holder(name).user == owner && pinned(name).any(|own| own == cid)).then_some(name)
+}
+
+/// Whether a pin is the result of a recent edit. Its successor would come before a large one is measured.
+pub fn is_being_edited(pin: &Pin, names: &Names, now: Timestamp) -> bool {
+    let mut current = pin.owners.iter().filter_map(|owner| names.get(holding_name(owner)?)?.versions.first());
+    current.any(|version| {
+        let is_recent = version.time.is_some_and(|time| now.seconds.abs_diff(time.seconds) < EDITING_SECONDS);
+        version.cid == pin.cid && version.burst.is_some() && is_recent
+    })
+}
+
+/// Whether a name has a field that came with edits.
+pub fn has_edit_fields(name: &Name) -> bool {
+    let mut versions = name.versions.iter().chain(&name.pending).chain(&name.previews);
+    name.is_keep_chosen
+        || versions.any(|version| version.burst.is_some() || version.overlap.is_some() || version.shape.is_some())
 }
 
 /// The size above which no owner of a pin wants its content. `None` if one of them has no such limit.

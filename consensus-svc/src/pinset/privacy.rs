@@ -56,14 +56,17 @@ pub fn exists(view: &View, tallies: &Tallies) -> bool {
     tallies.of(&Subject::Private).pins > 0 || view.names.values().any(|name| name.private)
 }
 
+/// A member that stores its blocks in Kubo.
+pub fn member_with_kubo(settings: &BTreeMap<String, String>, peers: &PeerTable) -> Option<String> {
+    peers.storing().find(|row| stores_in_kubo(settings, row.peer_id())).map(|row| peers.name(row.peer_id()).to_string())
+}
+
 /// Fails unless all members can keep private content.
 pub fn check_members(settings: &BTreeMap<String, String>, peers: &PeerTable) -> Result<()> {
     let refuse = |error: Error| error.context("the content cannot be private");
     versions::check_members(settings, peers, PRIVACY_VERSION).map_err(refuse)?;
-    let Some(row) = peers.storing().find(|row| stores_in_kubo(settings, row.peer_id())) else { return Ok(()) };
-    let why = format!(
-        "{} stores its blocks in Kubo, which gives them to anybody; all peers need ipfs.backend embedded",
-        peers.name(row.peer_id())
-    );
+    let Some(peer) = member_with_kubo(settings, peers) else { return Ok(()) };
+    let why =
+        format!("{peer} stores its blocks in Kubo, which gives them to anybody; all peers need ipfs.backend embedded");
     Err(refuse(Error::new(Code::Incompatible, why)))
 }

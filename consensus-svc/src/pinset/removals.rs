@@ -17,6 +17,9 @@ pub struct Moment {
 
 /// Returns a removal for each request of `before` that the pin no longer has.
 pub fn between(before: &Pin, after: Option<&Pin>, unpin: &Unpin, moment: Moment) -> Vec<Removal> {
+    if unpin.is_passing {
+        return Vec::new();
+    }
     let after = after.map(Requests::without_labels).unwrap_or_default();
     let staying: HashSet<(&Owner, bool)> =
         after.0.iter().map(|request| (&request.owner, request.is_for_objects())).collect();

@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 
 use pinfold_common::ids::shorten;
+use pinfold_common::model::names::EDITS_VERSION;
 use pinfold_common::model::privacy::{PRIVACY_VERSION, has_private_request};
 use pinfold_common::rpc::wire_version::minor;
 use pinfold_common::{Code, Error, Result};
@@ -23,6 +24,7 @@ use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{PeerJoin, RequireVersion};
 use pinfold_proto::{WIRE_VERSION, types};
 
+use super::names::has_edit_fields;
 use super::{Halt, Outcome, PeerTable, Refusal, View};
 
 /// Key of the required minor version in the replicated settings.
@@ -68,6 +70,8 @@ pub fn needed_by(command: &Kind) -> u32 {
         }
         Kind::PutMany(many) | Kind::PutObjects(many) if many.puts.iter().any(has_privacy) => PRIVACY_VERSION,
         Kind::SetName(set) if set.value.iter().any(|name| name.private) => PRIVACY_VERSION,
+        Kind::SetName(set) if set.value.iter().any(|name| has_edit_fields(name)) => EDITS_VERSION,
+        Kind::UnpinMany(many) if many.unpins.iter().any(|unpin| unpin.is_passing) => EDITS_VERSION,
         Kind::SetAccounts(set) if set.accounts.iter().any(has_privacy_settings) => PRIVACY_VERSION,
         Kind::ChangeUploads(_) => UNPINNED_UPLOADS,
         Kind::RequireVersion(require) => require.minor,

@@ -13,14 +13,17 @@ use pinfold_common::model::reservation::{self, WITHOUT_A_PIN, account_of, is_fin
 use pinfold_common::size::size_text;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::ids::CidBytes;
+use pinfold_proto::storage::Tally;
 use pinfold_proto::types::{Accounts, Name, Reservation};
 
 use crate::cluster::credits::Credits;
 use crate::cluster::{Cluster, unreadable};
+use crate::pinset::names::Names;
 use crate::pinset::reservations::{self, Reservations};
 use crate::pinset::tally::{Subject, Tallies, charged_bytes, charges, counted_copies};
 use crate::pinset::unpinned::Sums;
 use crate::space::limits::{Freed, account, outgoing_of, outgoing_versions};
+use crate::space::sharing;
 use crate::store::Facts;
 
 /// Maximum number of uploads that an error names. Clients of gRPC receive it in a header, so it must be short.
@@ -31,6 +34,7 @@ const MAX_NAMED: usize = 3;
 pub struct Books {
     pub accounts: Arc<Accounts>,
     pub tallies: Arc<Tallies>,
+    pub names: Arc<Names>,
     pub reservations: Arc<Reservations>,
     pub unpinned: Arc<Sums>,
     /// Number of peers that store content.
@@ -54,6 +58,7 @@ impl Books {
         Books {
             accounts: facts.accounts.clone(),
             tallies: cluster.state.tallies(),
+            names: facts.names.clone(),
             reservations: facts.reservations.clone(),
             unpinned: cluster.state.unpinned_sums(),
             storing: facts.peers.storing().count() as u64,
@@ -67,12 +72,18 @@ impl Books {
         credits.get(account, cid).filter(|credit| credit.index >= sum.complete_since).map_or(0, |credit| credit.bytes)
     }
 
+    /// The charge for a user whose pins add up to `tally`.
+    pub fn pinned_bytes(&self, user: &str, tally: Tally) -> u64 {
+        let discounts = sharing::discounts(&self.names, user, self.storing).into_values();
+        discounts.fold(charged_bytes(tally, self.storing), u64::saturating_sub)
+    }
+
     pub fn charge<'a>(&'a self, user: &'a str) -> Charge<'a> {
         let unpinned = self.unpinned.of_accounts.get(&account_of(&self.accounts, user));
         Charge {
             user,
             quota_bytes: account(&self.accounts, user).and_then(|account| account.quota_bytes),
-            pinned_bytes: charged_bytes(self.tallies.of(&Subject::User(user.to_owned())), self.storing),
+            pinned_bytes: self.pinned_bytes(user, self.tallies.of(&Subject::User(user.to_owned()))),
             uploads: reservations::of_user(&self.reservations, user).collect(),
             unpinned_bytes: unpinned.map_or(0, |sum| sum.bytes),
         }
@@ -159,7 +170,8 @@ pub(super) async fn freed(
     let object_users = cluster.state.object_users(pins.values().collect()).await.map_err(unreadable)?;
     let storing = cluster.state.facts().peers.storing().count() as u64;
     let freed = pins.values().map(|pin| Freed::of(pin, user, &is_leaving, object_users.of(pin), storing).bytes);
-    Ok(freed.fold(0, u64::saturating_add))
+    let discount = sharing::discount_for(&cluster.state.facts().names, user, storing, &cids);
+    Ok(freed.fold(0, u64::saturating_add).saturating_sub(discount))
 }
 
 /// Fails if the owner of a name cannot afford the version `cid`, which `name` has already. Its pin is admitted as the

@@ -1,7 +1,7 @@
 //! Who has limits, and which pins are about to stop counting against them. Contains only pure functions.
 
 use pinfold_common::Error;
-use pinfold_common::model::names::{holder, holding_name};
+use pinfold_common::model::names::{holder, holding_name, keeps_by_time};
 use pinfold_common::model::request::Request;
 use pinfold_common::model::requests::Requests;
 use pinfold_proto::ids::CidBytes;
@@ -43,7 +43,8 @@ pub fn outgoing_of(name: &Name, successor: &CidBytes) -> Vec<CidBytes> {
     let version = name.pending.as_ref().filter(|pending| pending.cid() == successor);
     let is_preview = version.is_none() && name.previews.iter().any(|preview| preview.cid() == successor);
     let keep = version.and_then(|version| version.settings.as_ref()?.keep).unwrap_or(name.keep);
-    let staying = if is_preview { kept.len() } else { kept.len().min((keep as usize).saturating_sub(1)) };
+    let staying =
+        if is_preview || keeps_by_time(name) { kept.len() } else { kept.len().min((keep as usize).saturating_sub(1)) };
     let pending = name.pending.iter().filter(|_| !is_preview).map(|version| version.cid());
     // Earlier ones do not wait for their delay, if there is a quota.
     let released = name.released.last().map(|version| version.cid());

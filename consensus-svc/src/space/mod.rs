@@ -8,6 +8,7 @@ pub mod ledger;
 pub mod limits;
 pub mod links;
 pub mod reserving;
+pub mod sharing;
 pub mod unpinned;
 pub mod usage;
 

@@ -31,6 +31,8 @@ const LIST_LIFETIME_SECONDS: i64 = 365 * 24 * 3600;
 /// Limits of the pause after a failure, which doubles each time.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LAST_RETRY: Duration = Duration::from_secs(600);
+/// Minimum time between two records of a name that is being edited.
+const EDIT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct Publisher {
     pub names: NamesView,
@@ -69,19 +71,20 @@ fn jobs(names: &[Name]) -> impl Iterator<Item = Job<'_>> {
 
 /// The last attempt for a record.
 struct Attempt {
+    at: Instant,
     next: Instant,
     failures: u32,
 }
 
 impl Attempt {
     fn succeeded() -> Attempt {
-        Attempt { next: Instant::now() + RENEWAL_INTERVAL, failures: 0 }
+        Attempt { at: Instant::now(), next: Instant::now() + RENEWAL_INTERVAL, failures: 0 }
     }
 
     fn failed(previous: Option<&Attempt>) -> Attempt {
         let failures = previous.map_or(0, |attempt| attempt.failures).saturating_add(1);
         let pause = FIRST_RETRY.saturating_mul(2_u32.saturating_pow(failures)).min(LAST_RETRY);
-        Attempt { next: Instant::now() + pause, failures }
+        Attempt { at: Instant::now(), next: Instant::now() + pause, failures }
     }
 }
 
@@ -99,7 +102,7 @@ impl Publisher {
             self.publish_due(&mut attempts).await;
             let names = self.names.borrow().clone().unwrap_or_default();
             let wanted: HashSet<RecordId> = jobs(&names).map(|job| job.id()).collect();
-            attempts.retain(|id, _| wanted.contains(id));
+            attempts.retain(|id, last| wanted.contains(id) || last.at.elapsed() < EDIT_INTERVAL);
         }
     }
 
@@ -136,7 +139,12 @@ impl Publisher {
         }
         let is_due =
             |id: &RecordId| !busy.contains(&id.1) && attempts.get(id).is_none_or(|last| last.next <= Instant::now());
-        jobs(&names).map(|job| job.id()).find(is_due)
+        let must_wait = |job: &Job| {
+            let Job::Sign(name) = job else { return false };
+            let is_recent = |(id, last): (&RecordId, &Attempt)| id.0 == name.name && last.at.elapsed() < EDIT_INTERVAL;
+            name.versions.first().is_some_and(|current| current.burst.is_some()) && attempts.iter().any(is_recent)
+        };
+        jobs(&names).find(|job| is_due(&job.id()) && !must_wait(job)).map(|job| job.id())
     }
 
     async fn attempt(&self, id: RecordId) -> (RecordId, Result<()>) {

@@ -15,6 +15,10 @@ use crate::{Error, Result, content_address, domain};
 
 /// Maximum length of a name, which is that of a DNS label.
 pub const MAX_NAME_BYTES: usize = 63;
+/// The number of versions that a new name keeps.
+pub const DEFAULT_KEEP: u32 = 3;
+/// Minor wire version from which on peers know edits.
+pub const EDITS_VERSION: u32 = 7;
 const PREVIEW: &str = "preview-";
 const PREVIEW_HASH_BYTES: usize = 12;
 const MAX_FOLLOWED_BYTES: usize = 512;
@@ -103,6 +107,11 @@ pub fn part_holder(name: &Name) -> Requester {
 pub fn pinned(name: &Name) -> impl Iterator<Item = &CidBytes> {
     let kept = name.versions.iter().filter(|version| version.kept);
     name.pending.iter().chain(kept).chain(&name.previews).map(|version| version.cid())
+}
+
+/// Whether the versions of a name stay for some days, even if there are more than `keep`.
+pub fn keeps_by_time(name: &Name) -> bool {
+    !name.is_keep_chosen && name.keep == DEFAULT_KEEP && name.versions.iter().any(|version| version.burst.is_some())
 }
 
 /// The request that changes these settings by itself.

@@ -149,7 +149,7 @@ pub fn to_json(name: &Name) -> Value {
         json!({
             "version": version.number, "cid": cid(&version.cid), "time": time(version.time), "user": version.user,
             "size": version.size_bytes, "kept": version.kept, "message": version.message,
-            "restores": (version.restores != 0).then_some(version.restores),
+            "restores": (version.restores != 0).then_some(version.restores), "edited": version.burst.is_some(),
         })
     };
     let following = name.following.as_ref().map(|following| {
