@@ -39,6 +39,13 @@ impl Cluster {
         self.read_names(request).await?.names.pop().ok_or_else(|| Error::internal("the reply contains no name"))
     }
 
+    /// Like [`Cluster::name`], but with the changes through all gateways.
+    pub async fn newest_name(&self, name: &str) -> Result<Name> {
+        names::check_name(name)?;
+        let request = ReadNamesCall { name: name.to_owned(), is_consistent: true, ..ReadNamesCall::default() };
+        self.read_names(request).await?.names.pop().ok_or_else(|| Error::internal("the reply contains no name"))
+    }
+
     /// Returns the name as a change would leave it. `default` is the privacy of a new name.
     pub async fn rehearse_name(&self, requester: Option<Requester>, change: Change, default: Privacy) -> Result<Name> {
         let request =

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use ipfs_unixfs::Verified;
 use pinfold_common::content_address::other_version;
 use pinfold_common::ids::Cid;
 use pinfold_common::model::names::pinned;
@@ -107,7 +108,7 @@ impl Operations {
                 return Ok(Privacy::Private);
             }
         }
-        Ok(Privacy::of(default.is_private() || self.is_known_as_private(user, root).await?))
+        Ok(Privacy::of(default.is_private() || self.is_known_as_private(user, root, None).await?))
     }
 
     /// Whether the pin with this CID keeps some of its blocks from strangers.
@@ -132,7 +133,7 @@ impl Operations {
         };
         let is_private = match pinfold_common::ids::optional_cid(&request.cid)? {
             Some(root) if !name.as_ref().is_some_and(is_settled) => {
-                self.is_private_for(requester.as_ref(), &root).await?
+                self.is_private_for(requester.as_ref(), &root, None).await?
             }
             Some(_) | None => false,
         };
@@ -150,16 +151,28 @@ impl Operations {
         Ok(default)
     }
 
-    async fn is_private_for(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
+    /// The upload with the ID `ignored` does not count.
+    pub(super) async fn is_private_for(
+        &self,
+        requester: Option<&Requester>,
+        cid: &Cid,
+        ignored: Option<u64>,
+    ) -> Result<bool> {
         let inherited = self.inherited_from_pin(requester, cid).await?;
         match inherited {
             Some(privacy) => Ok(privacy.is_private() && self.is_hidden(cid).await?),
-            None => self.is_known_as_private(requester, cid).await,
+            None => self.is_known_as_private(requester, cid, ignored).await,
         }
     }
 
-    async fn is_known_as_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
-        Ok(self.was_removed_in_private(requester, cid).await? || self.is_within_private(requester, cid).await?)
+    async fn is_known_as_private(
+        &self,
+        requester: Option<&Requester>,
+        cid: &Cid,
+        ignored: Option<u64>,
+    ) -> Result<bool> {
+        Ok(self.was_removed_in_private(requester, cid).await?
+            || self.is_within_private_beside(requester, cid, ignored).await?)
     }
 
     /// Whether the user's last removed request for this content was private.
@@ -186,9 +199,22 @@ impl Operations {
     /// Whether a block belongs to pins or uploads that this user can see, or to removed private ones, and to no public
     /// one. Fails if only peers that do not answer can tell.
     pub(super) async fn is_within_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
+        self.is_within_private_beside(requester, cid, None).await
+    }
+
+    async fn is_within_private_beside(
+        &self,
+        requester: Option<&Requester>,
+        cid: &Cid,
+        ignored: Option<u64>,
+    ) -> Result<bool> {
+        if Verified::has_no_content(cid) {
+            return Ok(false);
+        }
         let tenant = requester.filter(|requester| requester.is_tenant).map(|requester| requester.user.clone());
         let call = KeepersCall { cid: cid.to_bytes(), user: tenant.clone(), only_public: false };
-        let all = keepers(&self.cluster, &call).await;
+        let mut all = keepers(&self.cluster, &call).await;
+        all.uploads.retain(|id| Some(*id) != ignored);
         if all.exist() || all.was_private {
             return Ok(!keepers(&self.cluster, &KeepersCall { only_public: true, ..call }).await.exist());
         }

@@ -9,6 +9,7 @@ mod audit;
 mod content;
 mod disks;
 mod downloads;
+mod edits;
 mod fetching;
 mod health;
 mod inheritance;
@@ -79,6 +80,7 @@ pub struct Operations {
     accounts: Arc<Accounts>,
     uploads: add::AddContext,
     awaited_pins: fetching::AwaitedPins,
+    edits: edits::Queues,
     link_attempts: add::link::Attempts,
     /// Settings that must be equal on all peers. New peers get them with their invitation.
     shared_settings: Arc<[KeyValue]>,
@@ -105,6 +107,7 @@ impl Operations {
         Operations {
             uploads,
             awaited_pins: Default::default(),
+            edits: Default::default(),
             link_attempts: Default::default(),
             cluster,
             index,

@@ -25,7 +25,7 @@ impl Operations {
 
     pub async fn name(&self, user: &User, name: &str) -> Result<Name> {
         let viewer = user.require_own(Permission::Read)?;
-        privacy::name(&viewer, self.cluster.name(name, false).await?).ok_or_else(|| names::no_such_name(name))
+        privacy::name(&viewer, self.cluster.newest_name(name).await?).ok_or_else(|| names::no_such_name(name))
     }
 
     async fn change_name(&self, user: &User, operation: &'static str, object: String, change: Change) -> Result<Name> {

@@ -83,13 +83,14 @@ impl Operations {
 
     async fn commit_version(&self, user: &User, mut request: PublishName) -> Result<Name> {
         user.require_publisher(&request.name)?;
-        // A leader with 0.5.0 would refuse the field, although it does just that.
-        if !self.has_had_private()
-            && !self.default_privacy(user.name()).is_private()
-            && !self.uploads.target.has_records()
-            && let Some(settings) = &mut request.settings
-        {
-            settings.private.take_if(|private| !*private);
+        // A leader with 0.5.0 would refuse these fields. Its names are public anyway.
+        if !self.uploads.target.has_records() {
+            request.shape = None;
+            if let Some(settings) =
+                request.settings.as_mut().filter(|_| !self.default_privacy(user.name()).is_private())
+            {
+                settings.private.take_if(|private| !*private);
+            }
         }
         let object = format!("{} {}", request.name, text::cid(&request.cid));
         let operation = if request.preview { "store a preview" } else { "publish" };

@@ -53,7 +53,7 @@ const GRPC: Table = Table {
         "Accounts/SetPassword, Accounts/ListTokens, Accounts/CreateToken, Accounts/CreateSession, Accounts/RevokeToken,
         Add/Add, Add/Upload, Cluster/Version, Cluster/Usage, Content/ReadBlocks, Names/List, Names/Get, Names/Publish,
         Add/ListUploads, Add/CancelUpload, Add/CreateUploadLink, Names/Prepare, Names/Promote,
-        Names/Upload, Names/Rollback, Names/Configure, Names/Remove, Names/ExportKey, Pins/Pin, Pins/PinMany,
+        Names/Upload, Names/Edit, Names/Rollback, Names/Configure, Names/Remove, Names/ExportKey, Pins/Pin, Pins/PinMany,
         Pins/PinPath, Pins/Unpin, Pins/UnpinPath, Pins/UnpinFor, Pins/Removed, Pins/Restore, Pins/Get, Pins/List,
         Pins/Status, Pins/StatusAll, Pins/Search, Pins/Named, Pins/Watch, Pins/Wait, Pins/Recover, Pins/RecoverAll,
         Pins/Verify, Pins/CheckPrivacy, Content/CreateDownloadLink, Content/EndLinks",

@@ -81,6 +81,13 @@ impl Verified {
         Some(Verified(Block { cid: *cid, data: Bytes::from_static(data) }))
     }
 
+    /// Whether a CID stands for an empty file or an empty folder, without attributes.
+    pub fn has_no_content(cid: &Cid) -> bool {
+        const FILE: &[u8] = &[0x0a, 4, 8, 2, 0x18, 0];
+
+        Verified::empty(cid).is_some() || (check_hash_known(cid).is_ok() && data_matches(cid, FILE))
+    }
+
     pub fn cid(&self) -> &Cid {
         &self.0.cid
     }

@@ -102,7 +102,12 @@ async fn privacy_is_inherited_by_wrappers_and_by_parts_of_removed_pins() {
     };
     let private = upload(&["--private", &tax]).await;
     assert!(!is_served(&cluster, &upload(&[&tax, &note]).await).await && !is_served(&cluster, &private).await);
-    assert!(is_served(&cluster, &upload(&["-w", &other]).await).await);
+
+    // An empty file is no secret.
+    let empty = folder.path().join("empty").to_str().unwrap().to_owned();
+    std::fs::write(&empty, "").unwrap();
+    upload(&["--private", &empty, &tax]).await;
+    assert!(is_served(&cluster, &upload(&[&other, &empty]).await).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

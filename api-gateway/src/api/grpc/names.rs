@@ -41,6 +41,10 @@ impl names_server::Names for NamesApi {
         Ok(Response::new(self.0.publish(&user_of(&request)?, request.into_inner()).await?))
     }
 
+    async fn edit(&self, request: Request<api::EditRequest>) -> Reply<Name> {
+        Ok(Response::new(self.0.edit(&user_of(&request)?, request.into_inner()).await?))
+    }
+
     async fn upload(&self, request: Request<Streaming<api::UploadVersionRequest>>) -> Reply<Name> {
         let user = user_of(&request)?;
         let mut messages = request.into_inner();

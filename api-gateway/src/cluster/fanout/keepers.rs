@@ -10,7 +10,8 @@ use crate::cluster::Cluster;
 pub struct Keepers {
     /// The CIDs of some of the pins.
     pub pins: Vec<Vec<u8>>,
-    pub has_uploads: bool,
+    /// The IDs of some of the uploads.
+    pub uploads: Vec<u64>,
     /// The block is left from private content that has been removed.
     pub was_private: bool,
     /// The IDs of the peers that have not answered.
@@ -19,7 +20,7 @@ pub struct Keepers {
 
 impl Keepers {
     pub fn exist(&self) -> bool {
-        self.has_uploads || !self.pins.is_empty()
+        !self.uploads.is_empty() || !self.pins.is_empty()
     }
 }
 
@@ -35,7 +36,7 @@ pub async fn keepers(cluster: &Cluster, call: &KeepersCall) -> Keepers {
         match reply {
             Ok(reply) => {
                 all.pins.extend(reply.pins);
-                all.has_uploads |= !reply.uploads.is_empty();
+                all.uploads.extend(reply.uploads);
                 all.was_private |= reply.was_private;
             }
             Err(_) => all.silent.push(peer.peer_id.to_bytes()),

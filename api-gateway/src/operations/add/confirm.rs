@@ -51,7 +51,12 @@ fn progress_of(info: &PinInfo) -> PinProgress {
 
 /// Waits until the peer has pinned `cid`. `index` is the log index of the pin.
 pub(super) async fn wait_until_pinned(target: &dyn Target, peer: PeerId, cid: &Cid, index: u64) -> Result<()> {
-    const WHAT: &str = "garbage collection may remove the blocks, because they are not pinned";
+    let waited = wait_for_copy(target, peer, cid, index).await;
+    waited.map_err(|error| error.context("garbage collection may remove the blocks, because they are not pinned"))
+}
+
+/// The same, without a reason in its errors.
+pub(super) async fn wait_for_copy(target: &dyn Target, peer: PeerId, cid: &Cid, index: u64) -> Result<()> {
     let mut progress = PinProgress::InProgress { blocks: 0, bytes: 0 };
     let mut last_progress = Instant::now();
     let mut backoff = Backoff::new(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
@@ -59,7 +64,7 @@ pub(super) async fn wait_until_pinned(target: &dyn Target, peer: PeerId, cid: &C
         let answer = target.status(peer, cid, index).await;
         match answer.as_ref().map(progress_of) {
             Ok(PinProgress::Pinned) => return Ok(()),
-            Ok(PinProgress::Failed(why)) => return Err(Error::unavailable(format!("{WHAT}: {why}"))),
+            Ok(PinProgress::Failed(why)) => return Err(Error::unavailable(why)),
             Ok(now @ PinProgress::InProgress { .. }) if now != progress => {
                 (progress, last_progress) = (now, Instant::now());
             }
@@ -68,7 +73,7 @@ pub(super) async fn wait_until_pinned(target: &dyn Target, peer: PeerId, cid: &C
         if last_progress.elapsed() >= STALL_DEADLINE {
             let seconds = STALL_DEADLINE.as_secs();
             let why = answer.err().map_or_else(|| "the pin is not complete".to_owned(), |error| error.message);
-            return Err(Error::outcome_unknown(format!("{WHAT}: no progress for {seconds}s: {why}")));
+            return Err(Error::outcome_unknown(format!("no progress for {seconds}s: {why}")));
         }
         tokio::time::sleep(backoff.pause()).await;
     }

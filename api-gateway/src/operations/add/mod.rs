@@ -4,6 +4,7 @@
 mod blocks;
 mod car;
 mod confirm;
+pub(super) mod for_edits;
 mod hash_only;
 mod importer;
 pub mod link;
@@ -153,7 +154,7 @@ impl AddContext {
         directory.accounts.users.iter().any(|account| account.name == user && account.quota_bytes.is_some())
     }
 
-    fn account_of(&self, user: &str) -> u64 {
+    pub(super) fn account_of(&self, user: &str) -> u64 {
         match self.accounts.as_ref().and_then(|accounts| accounts.current()) {
             Some(directory) => account_of(&directory.accounts, user),
             None => account_of(&types::Accounts::default(), user),

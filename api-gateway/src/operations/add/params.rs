@@ -51,6 +51,8 @@ pub struct AddParams {
     pub only_hash: bool,
     pub without_roots: WithoutRoots,
     pub no_pin: bool,
+    /// Whether the upload waits for an edit, which ends it.
+    pub is_for_edit: bool,
     /// Whether content that gets no pin stays until a garbage collection is requested, or pins need its space.
     pub keeps_unpinned: bool,
     pub format: Format,

@@ -7,6 +7,7 @@ use pinfold_common::Result;
 use pinfold_common::ids::Cid;
 use pinfold_common::model::pin::{Exposure, Privacy};
 use pinfold_common::model::privacy::{exposure, has_private_request};
+use pinfold_proto::types::Requester;
 
 use super::{AddContext, AddParams, Format};
 
@@ -75,7 +76,9 @@ pub(super) async fn wraps_private(
     }
     let entry = |link: &Link| (link.cid, String::from_utf8_lossy(&link.name).into_owned());
     let entries = links.iter().take(MAX_WRAPPED).map(entry).collect();
-    Ok(of_roots(context, params, entries).await?.contains(&Privacy::Private))
+    // Only the user's own content counts, because other users may have the same common files.
+    let requester = context.requester.clone().map(|requester| Requester { is_tenant: true, ..requester });
+    Ok(of_roots(&AddContext { requester, ..context.clone() }, params, entries).await?.contains(&Privacy::Private))
 }
 
 async fn of_root(context: &AddContext, params: &AddParams, root: Cid, file_name: String) -> Result<Privacy> {

@@ -88,6 +88,8 @@ pub(super) struct Receiver {
     pub cannot_keep: bool,
     /// Whether garbage collection may remove the blocks in spite of the hold.
     pub is_unprotected: bool,
+    /// For an edit: whether it has all blocks below each root.
+    pub whole: Vec<bool>,
 }
 
 struct Destination {
@@ -251,6 +253,7 @@ impl Sink {
             parts: reply.parts,
             cannot_keep: reply.cannot_keep,
             is_unprotected: reply.unheld,
+            whole: reply.whole,
         };
         let receivers: Vec<Receiver> = replies.into_iter().map(receiver).collect();
         if let Err(error) = self.check_enough(receivers.len()) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pinfold_common::model::names::{holding_name, payer};
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::requests::Requests;
-use pinfold_common::model::reservation::hash_of_dags;
+use pinfold_common::model::reservation::{hash_for_edit, hash_of_dags};
 use pinfold_proto::connector::{PutBlocks, UploadTerms};
 
 use ipfs_unixfs::{Block, Node, Verified, is_identity};
@@ -388,8 +388,11 @@ impl Upload {
     /// The record of an upload without a pin. `None` while a member has 0.5.0.
     fn record(&self, roots: &[Cid], dag: Dag) -> Option<types::Reservation> {
         let reservation = self.reservation.as_ref().filter(|_| self.no_pin && self.context.target.has_records())?;
-        let key =
-            if dag == Dag::Unknown { self.digest.clone().finish().as_ref().to_vec() } else { hash_of_dags(roots) };
+        let key = match dag {
+            Dag::Unknown => self.digest.clone().finish().as_ref().to_vec(),
+            Dag::Complete | Dag::ToBeChecked if self.params.is_for_edit => hash_for_edit(roots),
+            Dag::Complete | Dag::ToBeChecked => hash_of_dags(roots),
+        };
         let keeps_only_own = dag == Dag::Complete || reservation.has_quota() || self.params.keeps_unpinned;
         let content = types::Reservation {
             key,
@@ -494,6 +497,7 @@ impl Upload {
             complete,
             only_adds: self.params.link.is_some(),
             link: self.params.link.as_ref().map(super::link::as_used),
+            sent_bytes: (self.params.holder.is_some() && self.context.target.has_records()).then_some(self.size.bytes),
             measured: is_counted || dag_bytes.is_some(),
             size_bytes: dag_bytes.unwrap_or((self.size.bytes + self.skipped_bytes) / (roots.len() as u64 + 1)),
             ..self.reservation.as_ref().map(Reservation::for_pin).unwrap_or_default()

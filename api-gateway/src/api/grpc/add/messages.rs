@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ipfs_unixfs::{Attributes, Layout, Mtime, Profile};
 use pinfold_common::ids::peers_from_bytes;
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::pin::{MAX_USER_ALLOCATIONS, PinOptions};
 use pinfold_common::model::reservation::MAX_DESCRIPTION_BYTES;
 use pinfold_common::{Error, Result};
@@ -63,9 +64,10 @@ pub(super) fn params(options: api::AddOptions) -> Result<AddParams> {
         reports: Reports { silent: false, progress_has_paths: false, progress: options.progress },
         only_hash: options.only_hash,
         without_roots: WithoutRoots::PinTop,
-        no_pin: options.no_pin,
+        no_pin: options.no_pin || options.for_edit,
+        is_for_edit: options.for_edit,
         format: Format::parse(&options.format)?,
-        pin,
+        pin: PinOptions { privacy: if options.for_edit { Some(Privacy::Private) } else { pin.privacy }, ..pin },
         kept,
         request_key: options.request_key,
         ..AddParams::default()

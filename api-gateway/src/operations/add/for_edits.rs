@@ -1,0 +1,169 @@
+//! Stores the blocks of edits on the peers of a name, and finds out which of them have complete copies.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::select_ok;
+use ipfs_unixfs::content::{BlockSource, Traversal, Visited};
+use ipfs_unixfs::{Block, is_identity};
+use pinfold_common::ids::{optional_cid, peers_from_bytes};
+use pinfold_common::model::names::{current, holder};
+use pinfold_common::model::peerset::PeerState;
+use pinfold_common::model::reservation::UNPINNED_SECONDS;
+use pinfold_common::{Cid, Error, PeerId, Result};
+use pinfold_proto::connector::{EditTerms, PutBlocks, UploadTerms};
+use pinfold_proto::types::Name;
+use tokio::sync::watch;
+
+use super::confirm::wait_for_copy;
+use super::placement::place;
+use super::sink::{Receiver, Sink, refuse};
+use super::target::{Pinned, Target};
+use super::{AddContext, version};
+use crate::cluster::Cluster;
+
+/// Time for which the replaced roots of a user with a quota are held, because they are not charged.
+const SECONDS_WITH_QUOTA: u32 = 30;
+
+/// The peers that get the blocks of an edit.
+pub struct Destinations {
+    context: AddContext,
+    /// The available holders of the current version, and the peers that stand in for the others.
+    pub peers: Vec<PeerId>,
+    min_peers: usize,
+    current: Option<Cid>,
+    owner: String,
+    has_quota: bool,
+}
+
+/// A root that the destinations hold. Unless it is kept, they give it up when this is dropped.
+pub struct Held {
+    target: Arc<dyn Target>,
+    receivers: Vec<Receiver>,
+    /// The size of linked content.
+    pub bytes: u64,
+}
+
+impl Destinations {
+    pub async fn of(context: &AddContext, cluster: &Cluster, name: &Name) -> Result<Destinations> {
+        let params = version::params(cluster, name).await?;
+        let (placement, _) = place(context, &params).await?;
+        let min_peers = placement.min_destinations();
+        let mut peers = placement.destinations;
+
+        // While a version moves, its only complete copies may be on peers that get no new pins.
+        let current = optional_cid(current(name))?;
+        if let Some(cid) = &current {
+            let pin = context.target.find_pin(cid).await?.unwrap_or_default();
+            let view = cluster.view();
+            let state = |peer: &PeerId| view.peerset.get(peer).map(|member| member.state);
+            let draining =
+                peers_from_bytes(&pin.allocations)?.into_iter().filter(|peer| state(peer) == Some(PeerState::Draining));
+            let leaving = peers_from_bytes(&pin.leaving)?
+                .into_iter()
+                .filter(|peer| matches!(state(peer), Some(PeerState::Healthy | PeerState::Draining)));
+            for peer in draining.chain(leaving) {
+                if !peers.contains(&peer) {
+                    peers.push(peer);
+                }
+            }
+        }
+        let has_quota = context.has_quota(&name.owner);
+        let context = AddContext { budget: context.budget.of_next_upload(), ..context.clone() };
+        Ok(Destinations { context, peers, min_peers, current, owner: holder(name).user, has_quota })
+    }
+
+    /// Holds content that an edit is about to link. The destinations that lack it get it from `source`.
+    pub async fn link(&self, cid: Cid, source: impl BlockSource) -> Result<Held> {
+        let roots: Vec<Cid> = [cid].into_iter().chain(self.current).collect();
+        let terms = EditTerms { owner: self.owner.clone(), seconds: UNPINNED_SECONDS as u32, is_link: true };
+        let mut held = self.finish(self.open(&self.peers, self.min_peers, terms.clone()), &roots).await?;
+        let complete = held.complete();
+        if complete.len() >= self.min_peers && !held.loses_a_copy() {
+            return Ok(held);
+        }
+
+        let lacking: Vec<PeerId> =
+            held.receivers.iter().map(|one| one.peer).filter(|peer| !complete.contains(peer)).collect();
+        let mut sink = self.open(&lacking, lacking.len(), terms);
+        let mut traversal = Traversal::new(source, cid);
+        let mut visited = Visited::default();
+        while let Some((edge, block)) = traversal.next().await? {
+            traversal.descend(&edge, &block, |child| visited.add_cid(child, 0))?;
+            if !is_identity(block.cid()) {
+                sink.put(Block { cid: *block.cid(), data: block.into_data() }).await?;
+            }
+        }
+        let mut copied = self.finish(sink, &roots).await?;
+        held.bytes = held.bytes.max(copied.bytes);
+        held.receivers.append(&mut copied.receivers);
+        Ok(held)
+    }
+
+    /// Stores the folder blocks of an edit. Fails unless the result is as complete as the current version.
+    pub async fn edit(&self, blocks: Vec<Block>, root: Cid) -> Result<Held> {
+        let seconds = if self.has_quota { SECONDS_WITH_QUOTA } else { UNPINNED_SECONDS as u32 };
+        let terms = EditTerms { owner: self.owner.clone(), seconds, is_link: false };
+        let mut sink = self.open(&self.peers, self.min_peers, terms);
+        for block in blocks {
+            sink.put(block).await?;
+        }
+        let held = self.finish(sink, &Vec::from_iter([root].into_iter().chain(self.current))).await?;
+        if held.complete().is_empty() || held.loses_a_copy() {
+            return Err(Error::unavailable(
+                "too few of the peers that answer have all files of this name; `ctl health` says why",
+            ));
+        }
+        Ok(held)
+    }
+
+    fn open(&self, peers: &[PeerId], min_peers: usize, edit: EditTerms) -> Sink {
+        let first =
+            PutBlocks { terms: Some(UploadTerms { edit: Some(edit), ..Default::default() }), ..Default::default() };
+        // Nothing stops it from outside.
+        Sink::open(&self.context, peers, min_peers, &first, &watch::channel(None).1)
+    }
+
+    async fn finish(&self, sink: Sink, roots: &[Cid]) -> Result<Held> {
+        let target = self.context.target.clone();
+        let stored = sink.finish(target.as_ref(), roots, PutBlocks::default()).await?;
+        Ok(Held { target, receivers: stored.receivers, bytes: stored.dag_bytes.unwrap_or(0) })
+    }
+
+    /// Waits until a holder has finished a pin, or until all have failed.
+    pub async fn wait_for_copy(&self, pinned: &Pinned) -> Result<()> {
+        let (target, pin) = (self.context.target.as_ref(), &pinned.pin);
+        let holders = if pin.allocations.is_empty() { target.members() } else { pin.allocations.clone() };
+        if holders.is_empty() {
+            return Err(Error::unavailable("no peer can fetch it"));
+        }
+        let waits = holders.into_iter().map(|peer| wait_for_copy(target, peer, &pin.cid, pinned.index).boxed());
+        select_ok(waits).await.map(drop)
+    }
+}
+
+impl Held {
+    /// The peers that have all blocks below the root.
+    pub fn complete(&self) -> Vec<PeerId> {
+        self.receivers.iter().filter(|one| one.whole.first() == Some(&true)).map(|one| one.peer).collect()
+    }
+
+    /// Whether a peer has all of the current version, but not of this root.
+    fn loses_a_copy(&self) -> bool {
+        self.receivers.iter().any(|one| one.whole == [false, true])
+    }
+
+    /// Lets the peers hold the root for its time.
+    pub fn keep(mut self) {
+        self.receivers.clear();
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        let (target, receivers) = (self.target.clone(), std::mem::take(&mut self.receivers));
+        if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !receivers.is_empty()) {
+            runtime.spawn(async move { refuse(target.as_ref(), &receivers, &[], 0).await });
+        }
+    }
+}
