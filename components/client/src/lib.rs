@@ -4,6 +4,7 @@
 //! - [`upload::Upload`] uploads and pins files and folders, and continues after an outage.
 //! - [`Client::wait_for_copies`] waits until the copies are complete.
 //! - [`upload::Upload::with_privacy`] keeps content from strangers.
+//! - [`Client::edit`] changes single files of a name.
 //! - [`Client::download`] saves content, and verifies it.
 //! - [`Client::pins`], [`Client::names`] and their neighbours are the gRPC services, with the messages of [`api`].
 //!
@@ -16,6 +17,7 @@
 mod connection;
 mod credentials;
 pub mod download;
+mod edit;
 mod failure;
 mod privacy;
 mod progress;
@@ -27,6 +29,7 @@ pub mod wait;
 
 pub use connection::{Authorized, Client, Settings};
 pub use credentials::Credentials;
+pub use edit::Edit;
 pub use failure::{Failure, Outcome};
 pub use pinfold_common::model::pin::Privacy;
 pub use pinfold_common::{Cid, Code, Error};
