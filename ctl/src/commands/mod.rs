@@ -12,6 +12,7 @@ mod diff;
 mod disks;
 mod doctor;
 mod export;
+mod files;
 mod gateway;
 mod get;
 mod health;
@@ -170,6 +171,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Add(arguments) => add::run(&global.connect().await?, encoding, *arguments).await,
         Command::Publish(arguments) => publish::run(&global.connect().await?, encoding, *arguments).await,
         Command::Name(command) => name::run(&global.connect().await?, encoding, command).await,
+        Command::Files(command) => files::run(&global.connect().await?, encoding, command).await,
         Command::Link(arguments) => link::run(&global, arguments).await,
         Command::Share(arguments) => share::run(&global.connect().await?, encoding, arguments).await,
         Command::Mirror(arguments) => mirror::run(&global, arguments).await,

@@ -21,6 +21,7 @@ use super::debug::Debug;
 use super::diff::Diff;
 use super::disks::DisksCommand;
 use super::export::Export;
+use super::files::Files;
 use super::get::Get;
 use super::health::HealthPage;
 use super::help::{self, FIRST_STEPS, GLOBAL_OPTIONS};
@@ -238,6 +239,12 @@ pub enum Command {
     ///
     /// The link works on every peer, also for private content. It names the content as it is now.
     Link(Link),
+    /// Change single files of a name
+    ///
+    /// Each command is one edit, which happens wholly or not at all. Edits that follow each other closely make one
+    /// version.
+    #[command(subcommand)]
+    Files(Files),
     /// Publish a list of pins that volunteers can mirror, and keep it current.
     ///
     /// The list has CIDs and sizes, names only on request, and no metadata or owners. A filter does not hide the

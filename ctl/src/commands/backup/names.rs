@@ -113,7 +113,7 @@ impl SavedNames {
 
 /// The versions that a name will unpin.
 fn released(name: &Name) -> BTreeSet<Cid> {
-    cids(name.released.iter().map(|version| version.cid()))
+    cids(name.released.iter().filter(|version| !version.is_passing).map(|version| version.cid()))
 }
 
 fn labelled<'a>(name: &Name, versions: impl Iterator<Item = &'a Cid>) -> Vec<(String, Cid)> {

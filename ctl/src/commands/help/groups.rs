@@ -12,7 +12,7 @@ const DAILY: [&str; 7] = ["add", "get", "ls", "pin", "status", "publish", "healt
 /// All other commands, by topic.
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Content", &["cat", "diff", "export", "import", "link", "watch"]),
-    ("Names and lists", &["name", "share", "mirror"]),
+    ("Names and lists", &["name", "files", "share", "mirror"]),
     ("Set-up", &["up", "init", "join", "rejoin", "daemon", "install", "config", "migrate"]),
     ("Peers and access", &["peers", "id", "version", "user", "token", "secret"]),
     ("Space and copies", &["usage", "disks", "uploads", "rebalance", "repin", "approve", "ipfs", "workers"]),

@@ -1,5 +1,6 @@
 //! `ctl name ls` and `ctl name history`.
 
+use pinfold_common::model::names::keeps_by_time;
 use pinfold_common::model::names::text;
 use pinfold_common::model::phrases::{copies, user_name};
 use pinfold_common::time::Timestamp;
@@ -81,6 +82,7 @@ fn version_cells(version: &NameVersion, state: &str) -> Vec<Cell> {
     let published = text::ago(version.time, Timestamp::now()) + &by;
     let number = if version.number == 0 { "-".to_owned() } else { version.number.to_string() };
     let note = match (version.restores, version.message.as_str()) {
+        (0, "") if version.burst.is_some() => "edited".to_owned(),
         (0, message) => message.to_owned(),
         (restored, "") => format!("back to version {restored}"),
         (restored, message) => format!("back to version {restored}: {message}"),
@@ -107,6 +109,9 @@ pub fn describe(encoding: Encoding, name: &Name) -> Outcome {
         if name.owner.is_empty() { String::new() } else { format!(" belongs to {}, and", user_name(&name.owner)) };
 
     let mut lines = vec![format!("{}{owner} keeps up to {}{each}.", name.name, count(name.keep, "version"))];
+    if keeps_by_time(name) {
+        lines.push("It is edited, so further versions stay for seven days.".to_owned());
+    }
     if name.private {
         lines.push("It is private: reading needs a login, or a link from `ctl link`.".to_owned());
     } else if let Some(link) = text::link(name) {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use pinfold_common::model::names::{has_moved, text};
+use pinfold_common::model::phrases::count;
 use pinfold_common::model::status::{TrackerStatus, explanation};
 use pinfold_common::{Code, Error};
 use pinfold_proto::api::{NameRequest, PeerStatus, StatusRequest};
@@ -38,7 +39,14 @@ impl Waiting {
             && let Some(awaited) = &awaited
         {
             let warnings = name.warnings.clone();
+            let before = name.versions.clone();
             name = Name { warnings, ..self.until_moved(client, encoding, name, awaited).await? };
+            let is_kept =
+                |old: &NameVersion| name.versions.iter().any(|version| version.kept && version.cid == old.cid);
+            for old in before.iter().filter(|old| old.kept && !is_kept(old) && encoding == Encoding::Text) {
+                let kept = count(name.keep, "version");
+                output::note(format_args!("version {} is unpinned, because {} keeps {kept}", old.number, name.name));
+            }
         }
 
         if encoding == Encoding::Json {

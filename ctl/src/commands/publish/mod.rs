@@ -1,12 +1,14 @@
 //! `ctl publish <name> <content>`: points a name to a new version.
 
+mod losses;
+
 use std::path::{Path, PathBuf};
 
 use pinfold_client::upload::{LocalVersion, Publication, Reading, Recipe, Selection, WELL_KNOWN, Walk};
 use pinfold_common::model::names::{check_name, is_site_with, text};
 use pinfold_common::{Cid, Code, Error};
 use pinfold_proto::api::AddOptions;
-use pinfold_proto::types::{Name, PublishName};
+use pinfold_proto::types::{Name, PublishName, Shape};
 use tonic::Response;
 
 use super::gateway;
@@ -77,6 +79,7 @@ enum Kind {
 pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Outcome {
     let Publish { preserve_mtime, preserve_mode, .. } = arguments;
     let profile = arguments.profile.clone();
+    let shape = Shape { profile: profile.clone(), preserve_mode, preserve_mtime };
     let recipe = Recipe::of(&AddOptions { preserve_mtime, preserve_mode, profile, ..AddOptions::default() })?;
     check_name(&arguments.name).map_err(|error| Failure::local("reading the name", error))?;
     let request = PublishName {
@@ -95,12 +98,14 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Publish) -> Out
     let before = privacy.name_now(client, &request.name).await;
     let prepared = retrying(|| async { client.names().prepare(request.clone()).await }).await?.into_inner();
     let published = if request.cid.is_empty() {
+        let request = PublishName { shape: (!is_car(&arguments)).then_some(shape), ..request };
         let is_site = is_site_with(&prepared, request.settings.as_ref());
         send(client, encoding, &arguments, recipe, request, if is_site { Kind::Site } else { Kind::Plain }).await
     } else {
         client.names().publish(request).await.map(Response::into_inner).map_err(Failure::from)
     };
-    let name = published.map_err(|failure| with_hint_on_previews(failure, &prepared))?;
+    let mut name = published.map_err(|failure| with_hint_on_previews(failure, &prepared))?;
+    name.warnings.extend(losses::warnings(client, &name).await);
     if privacy.private || (prepared.versions.is_empty() && !privacy.public) {
         privacy.report_on_name(client, &name, &before).await?;
     }
@@ -130,6 +135,12 @@ async fn stored_content(client: &Client, path: &Path) -> Outcome<Option<Cid>> {
     }
 }
 
+fn is_car(arguments: &Publish) -> bool {
+    let path = &arguments.content;
+    let has_suffix = path.is_file() && path.extension().is_some_and(|suffix| suffix.eq_ignore_ascii_case("car"));
+    arguments.format.as_ref().map_or(has_suffix, |format| format == "car")
+}
+
 fn with_hint_on_previews(failure: Failure, name: &Name) -> Failure {
     match failure {
         Failure::Api(error) if error.code == Code::OverQuota && !name.previews.is_empty() => {
@@ -154,10 +165,8 @@ async fn send(
     let walk = if kind == Kind::Site && path.is_dir() { walk.for_site(&path)? } else { walk };
     let loses_well_known = kind == Kind::Plain && !arguments.hidden && path.join(WELL_KNOWN).exists();
 
-    let has_suffix = path.is_file() && path.extension().is_some_and(|suffix| suffix.eq_ignore_ascii_case("car"));
-    let is_car = arguments.format.as_ref().map_or(has_suffix, |format| format == "car");
     let reading = if arguments.rehash { Reading::All } else { Reading::Changed };
-    let version = LocalVersion { path, recipe: (!is_car).then_some(recipe), walk, reading };
+    let version = LocalVersion { path, recipe: (!is_car(arguments)).then_some(recipe), walk, reading };
     let publication = Publication::new(request, version)?;
     let bar = progress::bytes(encoding, publication.total_bytes());
     let published = publication.run(&mut client.clone(), progress::shown_in(&bar)).await;
