@@ -13,6 +13,7 @@ mod content;
 mod daemon;
 mod docs;
 mod doctor;
+mod edits;
 mod examples;
 mod failover;
 mod gateway;
