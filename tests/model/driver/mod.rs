@@ -284,7 +284,8 @@ impl Driver {
         self.settle().await;
         // Forms send text fields too, which do not count against the limit.
         let field = Part { file_name: None, content_type: "text/plain", data: b"a caption" };
-        let request = Request::new("POST", &link).multipart(&[field, Part::file("file", &file.data())]);
+        let name = format!("{file:?}");
+        let request = Request::new("POST", &link).multipart(&[field, Part::file(&name, &file.data())]);
         names(&self.rest(peer, request.clone()).await?.text(), file)?;
         let other = (peer + 1) % self.setup.peers;
         let result = self.rest(other, Request::new("GET", &link)).await;
@@ -425,8 +426,10 @@ impl Driver {
     }
 }
 
+/// Each file has a name of its own, because an upload inherits privacy from a pin with the same file name.
 async fn upload(client: &Client, user: User, target: &str, file: File, data: &[u8]) -> Answer {
-    let request = as_user(user.text(), &format!("POST {target}")).multipart(&[Part::file("file", data)]);
+    let name = format!("{file:?}");
+    let request = as_user(user.text(), &format!("POST {target}")).multipart(&[Part::file(&name, data)]);
     names(&succeeded(client.send(&request).await)?.text(), file)
 }
 
