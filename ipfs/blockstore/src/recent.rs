@@ -41,10 +41,6 @@ impl RecentBlocks {
         cids.iter().map_while(valid).collect()
     }
 
-    pub fn clear(&self) {
-        self.0.invalidate_all();
-    }
-
     pub fn add(&self, blocks: &[Verified], hidings: u64) {
         for block in blocks.iter().filter(|block| block.data().len() as u64 <= MAX_SMALL_BYTES) {
             self.0.insert(*block.cid(), (block.clone(), hidings));

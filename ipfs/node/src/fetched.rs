@@ -16,13 +16,14 @@ const LIFETIME: Duration = Duration::from_secs(300);
 const REMOVAL_TIME: Duration = Duration::from_secs(10);
 
 pub struct FetchedBlocks {
-    blocks: Cache<Cid, Verified>,
+    /// Each with the end of its validity.
+    blocks: Cache<Cid, (Verified, Instant)>,
     removed_at: Mutex<Option<Instant>>,
 }
 
 impl Default for FetchedBlocks {
     fn default() -> FetchedBlocks {
-        let size = |_: &Cid, block: &Verified| {
+        let size = |_: &Cid, (block, _): &(Verified, Instant)| {
             u32::try_from(block.data().len()).unwrap_or(u32::MAX).saturating_add(ENTRY_BYTES)
         };
         let blocks = Cache::builder().max_capacity(MAX_BYTES).weigher(size).time_to_live(LIFETIME).build();
@@ -32,15 +33,17 @@ impl Default for FetchedBlocks {
 
 impl FetchedBlocks {
     pub fn get(&self, cid: &Cid) -> Option<Verified> {
-        self.blocks.get(cid)
+        self.blocks.get(cid).filter(|(_, until)| Instant::now() < *until).map(|(block, _)| block)
     }
 
     pub fn add(&self, block: &Verified, asked_at: Instant) {
         let removed_at = self.removed_at.lock();
-        if removed_at.is_none_or(|at| asked_at >= at + REMOVAL_TIME) {
+        // A slow holder may not have obeyed the last removal yet. Its block stays for no longer than it has lagged.
+        let lifetime = removed_at.map_or(LIFETIME, |at| asked_at.saturating_duration_since(at));
+        if lifetime >= REMOVAL_TIME {
             // A reference would keep the whole buffer of the connection in memory.
             let data = Bytes::copy_from_slice(block.data());
-            self.blocks.insert(*block.cid(), Verified::unchanged(*block.cid(), data));
+            self.blocks.insert(*block.cid(), (Verified::unchanged(*block.cid(), data), asked_at + lifetime));
         }
     }
 

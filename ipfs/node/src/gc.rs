@@ -137,7 +137,6 @@ async fn remove(inner: &Inner, keeps: Keeps, goal: Goal, events: &Events, run: &
     }
 
     let swept = sweep(inner, &goal, &mut protection, events, run).await;
-    inner.recent.clear();
     drop(protection);
     swept?;
     Ok(store.release_dropped().await?)

@@ -434,9 +434,7 @@ impl EmbeddedNode {
     /// See [`Store::end_holds`].
     pub async fn end_holds(&self, ids: &[u64], why: Release) -> Result<()> {
         self.0.store.end_holds(ids, why).await?;
-        self.0.store.settle().await?;
-        self.0.recent.clear();
-        Ok(())
+        Ok(self.0.store.settle().await?)
     }
 
     async fn put_under(&self, hold: &Arc<OpenHold>, blocks: Blocks) -> Result<PutReport> {
@@ -611,11 +609,7 @@ impl EmbeddedNode {
     }
 
     pub async fn pin_rm(&self, cid: &Cid) -> Result<()> {
-        self.0.store.pin_removed(cid).await?;
-        if self.0.config.retention.is_some() {
-            self.0.recent.clear();
-        }
-        Ok(())
+        Ok(self.0.store.pin_removed(cid).await?)
     }
 
     /// Says that a pin has been removed from the cluster, whoever has its copies.

@@ -110,6 +110,12 @@ impl BlockRow {
         [self.size.is_some().into(), bytes, file_bytes, garbage_bytes, (self.damage == Damage::Found).into()]
     }
 
+    /// Whether strangers may have got the block before a change, and perhaps must not get it now.
+    pub fn is_withdrawn_since(&self, before: &BlockRow) -> bool {
+        let is_released = self.holds == 0 && (before.holds > 0 || self.is_removed != before.is_removed);
+        before.size.is_some() && !before.is_private && (self.is_private || self.size.is_none() || is_released)
+    }
+
     pub fn state_of_node(&self, parsed: Parsed) -> State {
         match parsed {
             _ if self.size.is_none() || self.damage != Damage::None => State::Lacking,

@@ -72,7 +72,7 @@ const DELETE: &str = "DELETE FROM short_keys WHERE (merged, short_key, block) IN
 pub struct Summary {
     pub totals: Totals,
     pub(super) due: [bool; 4],
-    /// Whether the transaction has made a stored block private that was public.
+    /// Whether the transaction has made a public block private, released it, or deleted it.
     pub has_hidden: bool,
     /// Whether the links that the transaction has added or changed have had their effect on the privacy of all blocks.
     pub has_own_privacy: bool,
@@ -307,6 +307,10 @@ impl Writing {
 
     /// Writes the changed rows, deletes those that have neither data nor a link to them, and forgets all of them.
     pub async fn flush(&mut self) -> sqlx::Result<Summary> {
+        let is_withdrawn =
+            |block: &Cached<BlockRow>| block.saved.is_some_and(|saved| block.now.is_withdrawn_since(&saved));
+        self.has_hidden |= self.cache.blocks.values().any(is_withdrawn);
+
         let mut differences = [0; 5];
         self.delete_unused(&mut differences).await?;
         let Cache { blocks, nodes, new_keys, .. } = std::mem::take(&mut self.cache);
@@ -316,7 +320,6 @@ impl Writing {
         let mut updated = Vec::new();
         for (id, Cached { saved, now }) in blocks.into_iter().filter(|(_, block)| block.saved != Some(block.now)) {
             count(&mut differences, &saved.unwrap_or_default(), &now);
-            self.has_hidden |= now.is_private && saved.is_some_and(|saved| !saved.is_private && saved.size.is_some());
             let key = new_keys.get(&id).map(Key::for_lookup);
             let rows = if saved.is_none() { &mut inserted } else { &mut updated };
             let BlockRow {

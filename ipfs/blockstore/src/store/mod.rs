@@ -129,7 +129,7 @@ struct Shared {
     packs: Packs,
     /// Counts the transactions that have removed blocks.
     collections: AtomicU64,
-    /// Counts the transactions that have made public blocks private.
+    /// Counts the transactions that have made public blocks private, released them, or deleted them.
     hidings: AtomicU64,
     /// Locked while packs are being indexed.
     indexing: tokio::sync::Mutex<()>,

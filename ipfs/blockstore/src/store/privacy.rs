@@ -53,7 +53,7 @@ impl Store {
         self.shared.run("read the index", sqlx::query_scalar(query).fetch_one(&self.shared.database.readers)).await
     }
 
-    /// Changes whenever a public block has become private. Copies in memory are valid only until then.
+    /// Changes whenever a public block has become private or garbage, or is deleted. Copies in memory are valid only until then.
     pub fn hidings(&self) -> u64 {
         self.shared.hidings.load(Ordering::Acquire)
     }

@@ -62,3 +62,33 @@ async fn a_power_cut_keeps_a_small_upload_private() {
         store.close().await;
     }
 }
+
+/// A reader may add to the cache at any time after its read.
+#[tokio::test]
+async fn a_block_that_was_read_before_its_removal_is_not_served_from_memory() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let (pinned, held) = (tree(0, 3), tree(100, 3));
+    pin(&store, &pinned).await;
+    let hold = upload(&store, &held, Stage::Waiting).await;
+    let recent = crate::recent::RecentBlocks::default();
+    let is_in_memory = |block: &Verified, read_at: u64| {
+        recent.add(std::slice::from_ref(block), read_at);
+        !recent.get_run(&[*block.cid()], store.hidings()).is_empty()
+    };
+
+    let read_at = store.hidings();
+    assert!(is_in_memory(&pinned[1], read_at));
+    store.pin_removed(pinned[0].cid()).await.unwrap();
+    store.settle().await.unwrap();
+    assert!(!is_in_memory(&pinned[1], read_at), "after the removal of a pin");
+
+    let read_at = store.hidings();
+    store.end_holds(&[hold], Release::Unpinned).await.unwrap();
+    store.settle().await.unwrap();
+    assert!(!is_in_memory(&held[1], read_at), "after the end of a hold");
+
+    let read_at = store.hidings();
+    assert_eq!(collect(&store, Cutoff::Age(0)).await, 8);
+    assert!(!is_in_memory(&held[1], read_at), "after a collection");
+}
