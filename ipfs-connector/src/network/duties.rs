@@ -7,10 +7,11 @@ use ipfs_network::announce::Announcer;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_proto::ids::CidBytes;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::choice::Candidates;
 use super::members::Members;
+use super::pacing::Pacing;
 use crate::error::Result;
 use crate::tracker::PAGE;
 use crate::tracker::plan::item::Item;
@@ -18,6 +19,9 @@ use crate::tracker::store::Store;
 
 /// Time for which changes are collected.
 const GATHER_TIME: Duration = Duration::from_millis(100);
+
+/// Interval at which pins that wait for their announcement are considered again.
+const PACING_PAUSE: Duration = Duration::from_secs(1);
 
 const ERROR_PAUSE: Duration = Duration::from_secs(10);
 
@@ -64,10 +68,11 @@ impl Duties {
         let mut comparison = Comparison::Table(Vec::new());
         // Whether changes were missed since the comparison began.
         let mut has_gap = false;
+        let mut pacing = Pacing::default();
         loop {
             match changes.since(seen, PAGE) {
                 Some((cids, next)) => {
-                    self.update(candidates, CidBytes::as_list(&cids), true).await?;
+                    self.pass_on(candidates, &cids, &mut pacing).await?;
                     seen = next;
                 }
                 None => {
@@ -84,7 +89,7 @@ impl Duties {
                 }
                 Comparison::Announced(after) => {
                     let mut cids = self.announcer.pins_after(&after, PAGE as u32).await?;
-                    self.update(candidates, &cids, false).await?;
+                    self.update(candidates, &cids).await?;
                     cids.pop().map_or(Comparison::Done, Comparison::Announced)
                 }
                 Comparison::Done if has_gap => {
@@ -94,7 +99,8 @@ impl Duties {
                 Comparison::Done => {
                     if *latest.borrow_and_update() == seen {
                         // This never fails, because the store owns the sender.
-                        let _ = latest.changed().await;
+                        let _ = timeout(if pacing.is_idle() { Duration::MAX } else { PACING_PAUSE }, latest.changed())
+                            .await;
                         sleep(GATHER_TIME).await;
                     }
                     Comparison::Done
@@ -103,9 +109,25 @@ impl Duties {
         }
     }
 
-    async fn update(&self, candidates: &Candidates, cids: &[Vec<u8>], have_changed: bool) -> Result<()> {
+    async fn pass_on(&self, candidates: &Candidates, changed: &[CidBytes], pacing: &mut Pacing) -> Result<()> {
+        let mut cids = pacing.take_waiting();
+        cids.extend_from_slice(changed);
+        let items = self.store.get(&cids).await?;
+        let now = Instant::now();
+        let mut rows = Vec::new();
+        for cid in &cids {
+            let item = items.get(cid);
+            let announced = item.filter(|item| candidates.announces(item) && item.public_mode().is_some());
+            if announced.is_none_or(|item| pacing.admit(item, now)) {
+                rows.push((&**cid, item));
+            }
+        }
+        self.set(candidates, rows.into_iter(), true).await
+    }
+
+    async fn update(&self, candidates: &Candidates, cids: &[Vec<u8>]) -> Result<()> {
         let items = self.store.get(CidBytes::of_list(cids)).await?;
-        self.set(candidates, cids.iter().map(|cid| (cid, items.get(CidBytes::of(cid)))), have_changed).await
+        self.set(candidates, cids.iter().map(|cid| (cid, items.get(CidBytes::of(cid)))), false).await
     }
 
     async fn set(

@@ -4,6 +4,7 @@ mod choice;
 pub mod config;
 mod duties;
 mod members;
+mod pacing;
 mod web_address;
 
 use std::collections::{HashMap, HashSet};
