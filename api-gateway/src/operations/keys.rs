@@ -91,7 +91,7 @@ impl Operations {
     }
 
     async fn is_free_label(&self, label: &str) -> Result<bool> {
-        let is_label = names::check_name(label).is_ok() && !names::is_preview_label(label);
+        let is_label = names::check_name(label).is_ok() && !names::is_preview_label(label) && !names::is_tree(label);
         let is_taken = |name: &Name| name.name == label || (name.owner.is_empty() && name.key_name == label);
         Ok(is_label && !self.all_names().await?.iter().any(is_taken))
     }

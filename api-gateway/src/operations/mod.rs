@@ -27,6 +27,7 @@ mod pin_list;
 mod pins;
 mod privacy;
 mod private_content;
+mod pruning;
 mod publishing;
 mod purges;
 mod reading;

@@ -15,6 +15,12 @@ use crate::auth::User;
 impl Operations {
     /// Returns all names, each with only its current version.
     pub async fn names(&self, user: &User) -> Result<Vec<Name>> {
+        let mut all = self.names_and_trees(user).await?;
+        all.retain(|name| !names::is_tree(&name.name));
+        Ok(all)
+    }
+
+    pub async fn names_and_trees(&self, user: &User) -> Result<Vec<Name>> {
         let viewer = user.require_own(Permission::Read)?;
         Ok(self.all_names().await?.into_iter().filter_map(|name| privacy::name(&viewer, name)).collect())
     }
@@ -56,8 +62,12 @@ impl Operations {
             self.check_may_end(user, &request.name, "remove a domain", may_end_domains).await?;
         }
         let operation = if request.key.is_some() { "set the key of a name" } else { "configure a name" };
-        let makes_site = request.site();
+        let (makes_site, purges) = (request.site(), request.purge);
+        let operation = if purges || request.remove_versions { "remove the versions of a name" } else { operation };
         let mut name = self.change_name(user, operation, request.name.clone(), Change::Configure(request)).await?;
+        if purges {
+            self.purge_versions(user, &name).await?;
+        }
         if makes_site && !name.versions.is_empty() {
             name.warnings = self.warnings(&name, current(&name)).await?;
         }

@@ -36,7 +36,9 @@ pub fn commit(name: &mut Name, edit: &CommitEdit, user: &str, now: Timestamp) ->
         return Ok(());
     }
     check_editable(name)?;
-    if edit.edited != current(name) || edit.was_private != name.private {
+    // The peers give up the holds of an edit that began before a purge.
+    let was_purged = name.purged_index > 0 && edit.revision <= name.purged_index;
+    if edit.edited != current(name) || edit.was_private != name.private || was_purged {
         return Err(Error::unavailable(format!("the name {} has changed in the meantime", name.name)));
     }
 
@@ -185,8 +187,15 @@ mod tests {
         let stale = CommitEdit { edited: 1_i64.to_be_bytes().to_vec(), cid: vec![9], ..CommitEdit::default() };
         assert!(commit(&mut name, &stale, "ann", Timestamp::from_seconds(3)).is_err());
 
+        let next = CommitEdit { edited: current(&name).to_vec(), revision: 7, ..stale };
+        assert!(
+            commit(&mut Name { purged_index: 7, ..name.clone() }, &next, "ann", Timestamp::from_seconds(3)).is_err()
+        );
+        assert!(
+            commit(&mut Name { purged_index: 6, ..name.clone() }, &next, "ann", Timestamp::from_seconds(3)).is_ok()
+        );
+
         name.pending = Some(NameVersion::default());
-        let next = CommitEdit { edited: current(&name).to_vec(), ..stale };
         let refusal = commit(&mut name, &next, "ann", Timestamp::from_seconds(3)).unwrap_err();
         assert!(refusal.message.contains("would discard this edit"));
     }

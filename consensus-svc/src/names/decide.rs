@@ -74,7 +74,16 @@ pub fn decide(change: &Change, context: &Context) -> Result<Name> {
     {
         name.versions.iter_mut().for_each(|version| version.overlap = None);
     }
-    Ok(with_releases(&before, name, context.now))
+    let mut name = with_releases(&before, name, context.now);
+    if removes_versions(change) {
+        // They are due at once.
+        name.released.iter_mut().for_each(|released| released.since_seconds = 0);
+    }
+    Ok(name)
+}
+
+pub fn removes_versions(change: &Change) -> bool {
+    matches!(change, Change::Configure(request) if request.remove_versions || request.purge)
 }
 
 /// A removed name may stay for its records. A new name takes its place, and keeps them.
@@ -107,6 +116,7 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
         (Some(name), Existence::MustExist) if name.removed => Err(no_such_name(label)),
         (Some(name), Existence::Any | Existence::MustExist) => Ok(name.clone()),
         (None, Existence::MustExist) => Err(no_such_name(label)),
+        (None, Existence::Any | Existence::MustBeNew) if names::is_tree(label) => new_tree(change, context),
         (None, Existence::Any | Existence::MustBeNew) => {
             check_room(context)?;
             if names::is_preview_label(label) {
@@ -124,18 +134,29 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
     }
 }
 
+/// Only its user makes a tree, so that there is one for each user at most.
+fn new_tree(change: &Change, context: &Context) -> Result<Name> {
+    let (label, user) = (subject(change), name_of(context.requester));
+    if label != names::tree_label(user) && !matches!(change, Change::Restore(_)) {
+        return Err(Error::invalid(format!("the name {label} is reserved for the mutable files of another user")));
+    }
+    let name = settings::new_name(label, user, context.new_key)?;
+    Ok(Name { id: Vec::new(), key: Vec::new(), private: context.default_privacy.is_private(), ..name })
+}
+
 /// Whether a change makes a name share or mirror pins.
 fn is_for_everybody(change: &Change) -> bool {
     matches!(change, Change::Configure(request) if request.sharing.is_some() || request.mirror_space_bytes.is_some())
 }
 
 fn check_room(context: &Context) -> Result<()> {
-    let free = MAX_NAMES.saturating_sub(context.names.len());
+    let counted = || context.names.values().filter(|name| !names::is_tree(&name.name));
+    let free = MAX_NAMES.saturating_sub(counted().count());
     if free == 0 {
         return Err(Error::rejected(format!("there are {MAX_NAMES} names already, which is the maximum")));
     }
     let Some(user) = restricted_user(context.requester) else { return Ok(()) };
-    let own = context.names.values().filter(|name| name.owner == user && !name.orphaned).count();
+    let own = counted().filter(|name| name.owner == user && !name.orphaned).count();
     if !share::has_room(own, free) {
         let why = format!("{user} has {own} names, and the other {free} are kept for other users; remove one first");
         return Err(Error::rejected(why));

@@ -121,7 +121,6 @@ impl Registry {
             requester: Some(holder(after)),
             allocations: peers_from_bytes(&holders)?,
             upload: Some(upload),
-
             ..PinRequest::new(cid_from_bytes(&edit.cid)?)
         };
         self.coordinator.pin_together(vec![request]).await?;

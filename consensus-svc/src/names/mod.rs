@@ -35,7 +35,7 @@ use pinfold_proto::storage::SetName;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::types::{Name, Requester, Role, User};
 
-use self::decide::{Context, decide, subject};
+use self::decide::{Context, decide, removes_versions, subject};
 use crate::cluster::{Cluster, Leader, Origin, Retry, unreadable};
 use crate::coordinator::Coordinator;
 use crate::pinset::Outcome;
@@ -172,6 +172,10 @@ impl Registry {
         if is_edit {
             edits::check_members(&self.cluster.state.facts())?;
         }
+        if removes_versions(change) {
+            let facts = self.cluster.state.facts();
+            versions::check_members(&facts.settings, &facts.peers, EDITS_VERSION)?;
+        }
         if is_edit
             || matches!(change, Change::Publish(_) | Change::Configure(_) | Change::Remove(_) | Change::Restore(_))
         {
@@ -278,6 +282,9 @@ impl Registry {
         if !versions::all_have(&self.cluster.state.facts().peers, EDITS_VERSION) {
             forget_edit_fields(&mut after);
         }
+        if matches!(change, Change::Configure(request) if request.purge) {
+            after.purged_index = read_index.max(after.revision);
+        }
         self.check_privacy(&after)?;
         if let Some(read) = as_read {
             condition::check(change, read, before)?;
@@ -310,6 +317,9 @@ impl Registry {
         let mut index = if before == Some(&after) { read_index } else { self.commit(term, &after).await? };
         if matches!(change, Change::CommitEdit(_)) && before != Some(&after) {
             self.unpin_passing(&after).await;
+        }
+        if removes_versions(change) && !after.released.is_empty() {
+            index = self.release(term, &after.name).await?;
         }
         if after.removed {
             // If this fails, the upkeep finishes the removal.

@@ -41,7 +41,6 @@ pub fn publish(name: &mut Name, request: &PublishName, user: &str, now: Timestam
         settings: request.settings.clone(),
         is_empty: request.is_empty,
         shape: request.shape.clone().or_else(|| known_shape(name, request.cid())),
-
         ..NameVersion::default()
     };
     if request.preview {

@@ -73,6 +73,10 @@ pub fn configure(
     if request.remove_previews {
         name.previews.clear();
     }
+    if request.remove_versions || request.purge {
+        names::check_published(name)?;
+        name.versions.truncate(1);
+    }
     name.ttl_seconds = request.ttl_seconds.unwrap_or(name.ttl_seconds);
     name.replication_factor_min = request.replication_factor_min.unwrap_or(name.replication_factor_min);
     name.replication_factor_max = request.replication_factor_max.unwrap_or(name.replication_factor_max);
@@ -152,7 +156,8 @@ pub fn avoid_taken_key_name(name: &mut Name, all: &Names) {
 }
 
 fn other_keys<'a>(name: &'a Name, all: &'a Names) -> impl Iterator<Item = &'a Name> {
-    all.values().map(AsRef::as_ref).filter(|other: &&Name| other.name != name.name && !other.removed && !other.orphaned)
+    let has_key = |other: &&Name| !other.removed && !other.orphaned && !names::is_tree(&other.name);
+    all.values().map(AsRef::as_ref).filter(|other: &&Name| other.name != name.name).filter(has_key)
 }
 
 /// Applies the settings that have waited for a version. Leaves out domains that have become unavailable since.
@@ -247,9 +252,21 @@ fn check(name: &Name, all: &Names) -> Result<()> {
     if name.replication_factor_min != 0 && name.replication_factor_max != 0 {
         Factors::new(name.replication_factor_min, name.replication_factor_max, Factors { min: -1, max: -1 })?;
     }
+    check_tree(name)?;
     check_privacy(name)?;
     check_filters(name)?;
     check_against_others(name, all)
+}
+
+fn check_tree(name: &Name) -> Result<()> {
+    let is_plain = name.id.is_empty() && name.domains.is_empty() && !name.site && names::check_published(name).is_ok();
+    if names::is_tree(&name.name) && !is_plain {
+        let label = &name.name;
+        return Err(Error::rejected(format!(
+            "{label} has mutable files, so it has no key, no domain and no other source, and is no site"
+        )));
+    }
+    Ok(())
 }
 
 pub fn check_privacy(name: &Name) -> Result<()> {

@@ -11,7 +11,6 @@ use pinfold_common::model::names::current;
 use pinfold_common::model::names::holder;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::time::Timestamp;
-
 use pinfold_proto::types::{Name, Pin, ReleasedVersion};
 use tokio::time::timeout;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pinfold_common::model::names::{holder, holding_name, pinned};
+use pinfold_common::model::names::{holder, holding_name, is_tree, pinned};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::SetName;
@@ -65,6 +65,8 @@ pub fn is_being_edited(pin: &Pin, names: &Names, now: Timestamp) -> bool {
 pub fn has_edit_fields(name: &Name) -> bool {
     let mut versions = name.versions.iter().chain(&name.pending).chain(&name.previews);
     name.is_keep_chosen
+        || name.purged_index > 0
+        || is_tree(&name.name)
         || versions.any(|version| version.burst.is_some() || version.overlap.is_some() || version.shape.is_some())
 }
 

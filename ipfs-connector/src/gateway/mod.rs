@@ -14,6 +14,7 @@ use http::{Request, Response};
 use ipfs_gateway::{AnyBlockSource, Denylist, Gateway, Neighbour, Own, PROBE, Search, Site, Standing};
 use ipfs_network::Network;
 use ipfs_network::names::Records;
+use pinfold_common::model::names::is_tree;
 
 use ipfs_node::{Caching, EmbeddedNode, Reach, Reader};
 use pinfold_common::ids::{cid_from_bytes, peer_from_bytes, peer_id_base36};
@@ -70,7 +71,7 @@ impl GatewayPorts {
             let following = async {
                 loop {
                     let known = names.borrow_and_update().clone().unwrap_or_default();
-                    let public = || known.iter().filter(|name| !name.private);
+                    let public = || known.iter().filter(|name| !name.private && !is_tree(&name.name));
                     gateway.set_sites(public().filter_map(site).chain(public().flat_map(previews)));
                     if names.changed().await.is_err() {
                         return;

@@ -1,8 +1,13 @@
 //! The holds of edits. Each keeps the roots before and after an edit, so that they can be read for a while although only
 //! the newest root of a name has a pin. Such a hold waits like that of an upload, and has the owner of the name's pins as
 //! its user.
+//!
+//! These roots leave no removal in the log. So when such holds end, a *trace* lists their roots for as long as the garbage
+//! may exist, and a purge of the name finds them there. A trace is a hold that keeps no block.
 
-use ipfs_node::{EmbeddedNode, Hold, Measuring, Received, Stage, Upload};
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipfs_node::{EmbeddedNode, Hold, Measuring, Received, Release, Stage, Upload};
 use pinfold_common::model::names::{holder, holding_name};
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::reservation::UNPINNED_SECONDS;
@@ -15,7 +20,8 @@ use pinfold_proto::types::Name;
 
 use super::{CALL_DEADLINE, Holds};
 use crate::error::Result;
-use crate::tracker::pinned_holds::end_unless_pending;
+use crate::hold_table::parse_cids;
+use crate::tracker::pinned_holds::without_pending;
 
 /// What a peer has of the roots of an edit.
 #[derive(Default)]
@@ -26,21 +32,49 @@ pub struct HeldEdit {
     pub bytes: Option<u64>,
 }
 
+/// A trace whose roots are to be deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PurgedTrace {
+    pub hold: u64,
+    /// See `Name.purged_index`.
+    pub index: u64,
+}
+
 /// The `number` of such a hold.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Terms {
-    seconds: u32,
     is_public: bool,
+    seconds: u32,
+    is_trace: bool,
+    /// Of the name that was edited. It is 0 for content that an edit is about to link.
+    revision: u64,
 }
 
 impl Terms {
+    const MAX_SECONDS: u32 = 0xfff;
+
     fn of(hold: &Hold) -> Terms {
-        Terms { seconds: (hold.number >> 1) as u32, is_public: hold.number & 1 == 1 }
+        Terms {
+            is_public: hold.number & 1 == 1,
+            seconds: (hold.number >> 1) as u32 & Terms::MAX_SECONDS,
+            is_trace: hold.number >> 13 & 1 == 1,
+            revision: hold.number >> 14,
+        }
     }
 
     fn number(self) -> u64 {
-        u64::from(self.seconds) << 1 | u64::from(self.is_public)
+        let seconds = u64::from(self.seconds.min(Terms::MAX_SECONDS));
+        self.revision << 14 | u64::from(self.is_trace) << 13 | seconds << 1 | u64::from(self.is_public)
     }
+
+    fn is_purged(self, name: &Name) -> bool {
+        (1..=name.purged_index).contains(&self.revision)
+    }
+}
+
+fn name_of<'a>(hold: &Hold, names: &'a [Name]) -> Option<&'a Name> {
+    let label = holding_name(&hold.user)?;
+    names.iter().find(|name| name.name == label && holder(name).user == hold.user)
 }
 
 pub fn is_of_edit(hold: &Hold) -> bool {
@@ -61,7 +95,8 @@ impl Holds {
             let names = self.names(holding_name(&edit.owner).unwrap_or_default()).await?;
             names.iter().any(|name| !name.private && holder(name).user == edit.owner)
         };
-        let terms = Terms { seconds: edit.seconds, is_public };
+        let revision = if edit.is_link { 0 } else { edit.revision };
+        let terms = Terms { seconds: edit.seconds, is_public, is_trace: false, revision };
         let hold = Hold { user: edit.owner.clone(), number: terms.number(), ..self.waiting(roots) };
         let id = upload.finish(hold.clone(), roots, Privacy::of(!is_public)).await?;
         drop(turn);
@@ -83,10 +118,13 @@ impl Holds {
         Ok(held)
     }
 
-    /// Ends the holds of edits whose time is over, whose name is gone, or that are public although their name is not.
+    /// Ends the holds of edits whose time is over or whose name is gone or purged, and hides those of private names.
     pub async fn review_edits(&self) -> Result<()> {
+        let Some(node) = self.table.embedded() else { return Ok(()) };
         // A hold that is about to begin may have seen an earlier privacy.
         drop(self.edit_turn.write().await);
+        let mut purged = Vec::new();
+        // The traces that this loop makes are on its last pages.
         let mut pages = self.table.pages(Stage::Waiting);
         while let Some(mut page) = pages.next().await? {
             page.retain(is_of_edit);
@@ -94,34 +132,63 @@ impl Holds {
                 continue;
             }
             let names = self.names("").await?;
-            let (mut exposed, mut over) = (Vec::new(), Vec::new());
-            for hold in page {
-                let Terms { seconds, is_public } = Terms::of(&hold);
-                let label = holding_name(&hold.user).unwrap_or_default();
-                let name = names.iter().find(|name| name.name == label && holder(name).user == hold.user);
-                if is_public && name.is_none_or(|name| name.private) {
-                    exposed.push(Hold { number: Terms { seconds, is_public: false }.number(), ..hold.clone() });
-                }
-                if name.is_none() || self.table.age(&hold) >= i64::from(seconds) {
-                    over.push(hold);
-                }
+            let (traces, holds): (Vec<Hold>, Vec<Hold>) = page.into_iter().partition(|hold| Terms::of(hold).is_trace);
+            self.review_holds(node, holds, &names).await?;
+            purged.extend(self.review_traces(node, traces, &names).await?);
+        }
+        self.purged_traces.send_if_modified(|known| {
+            *known = purged;
+            !known.is_empty()
+        });
+        Ok(())
+    }
+
+    async fn review_holds(&self, node: &EmbeddedNode, holds: Vec<Hold>, names: &[Name]) -> Result<()> {
+        let (mut exposed, mut over) = (Vec::new(), Vec::new());
+        for hold in holds {
+            let (terms, name) = (Terms::of(&hold), name_of(&hold, names));
+            if terms.is_public && name.is_none_or(|name| name.private) {
+                exposed.push(Hold { number: Terms { is_public: false, ..terms }.number(), ..hold.clone() });
             }
-            if let Some(node) = self.table.embedded().filter(|_| !exposed.is_empty()) {
-                node.store().set_privacy(&Vec::from_iter(exposed.iter().map(|hold| hold.id)), Privacy::Private).await?;
-                self.table.update(exposed).await?;
-            }
-            // The name or the pin of an edit may be newer than what this peer knows.
-            if !over.is_empty() && self.tracker.catch_up().await {
-                let known = self.names("").await?;
-                let has_appeared = |hold: &Hold| {
-                    let is_own = |name: &Name| holder(name).user == hold.user;
-                    known.iter().any(is_own) && !names.iter().any(is_own)
-                };
-                over.retain(|hold| !has_appeared(hold));
-                end_unless_pending(&self.table, &self.tracker.store, over).await?;
+            if name.is_none_or(|name| terms.is_purged(name)) || self.table.age(&hold) >= i64::from(terms.seconds) {
+                over.push(hold);
             }
         }
-        Ok(())
+        if !exposed.is_empty() {
+            node.store().set_privacy(&Vec::from_iter(exposed.iter().map(|hold| hold.id)), Privacy::Private).await?;
+            self.table.update(exposed).await?;
+        }
+
+        // The name or the pin of an edit may be newer than what this peer knows.
+        if over.is_empty() || !self.tracker.catch_up().await {
+            return Ok(());
+        }
+        let known = self.names("").await?;
+        over.retain(|hold| name_of(hold, names).is_some() || name_of(hold, &known).is_none());
+        let over = without_pending(&self.tracker.store, over).await?;
+        for trace in traces_of(&over, &known, self.table.now()) {
+            node.store().save_hold(trace, &[], Privacy::Private, None).await?;
+        }
+        self.table.end(&Vec::from_iter(over.iter().map(|hold| hold.id)), Release::Unpinned).await
+    }
+
+    /// Forgets the traces whose garbage is gone, and returns those of purged names.
+    async fn review_traces(&self, node: &EmbeddedNode, traces: Vec<Hold>, names: &[Name]) -> Result<Vec<PurgedTrace>> {
+        // A collection may be late.
+        let lifetime = node.retention().map(|retention| retention.as_secs().cast_signed() + UNPINNED_SECONDS);
+        let (mut purged, mut over) = (Vec::new(), Vec::new());
+        for trace in traces {
+            let is_old = lifetime.is_some_and(|seconds| self.table.age(&trace) >= seconds);
+            match name_of(&trace, names) {
+                Some(name) if Terms::of(&trace).is_purged(name) => {
+                    purged.push(PurgedTrace { hold: trace.id, index: name.purged_index });
+                }
+                Some(_) if !is_old && node.garbage_bytes() > 0 => {}
+                Some(_) | None => over.push(trace.id),
+            }
+        }
+        self.table.end(&over, Release::Unpinned).await?;
+        Ok(purged)
     }
 
     /// The name with this label, or all names.
@@ -132,5 +199,45 @@ impl Holds {
             Err(error) if error.code == Code::NotFound => Ok(Vec::new()),
             reply => Ok(reply?.names),
         }
+    }
+}
+
+/// Returns one trace for each name, and a second one for what a purge has ended.
+fn traces_of(holds: &[Hold], names: &[Name], now: i64) -> Vec<Hold> {
+    let mut groups: BTreeMap<(&str, bool), (u64, BTreeSet<Cid>)> = BTreeMap::new();
+    for hold in holds {
+        let terms = Terms::of(hold);
+        let Some(name) = name_of(hold, names).filter(|_| terms.revision > 0) else { continue };
+        let (revision, roots) = groups.entry((&hold.user, terms.is_purged(name))).or_default();
+        *revision = terms.revision.max(*revision);
+        roots.extend(parse_cids(&hold.note));
+    }
+    let trace = |((user, _), (revision, roots)): ((&str, bool), (u64, BTreeSet<Cid>))| Hold {
+        user: user.to_owned(),
+        number: Terms { is_trace: true, revision, ..Terms::default() }.number(),
+        ..Hold::waiting(&Vec::from_iter(roots), now)
+    };
+    groups.into_iter().map(trace).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trace_never_mixes_purged_roots_with_later_ones() {
+        let name = Name { name: "photos".to_owned(), purged_index: 5, ..Name::default() };
+        let root = |number: u8| Cid::try_from([1, 0x55, 0, 1, number].as_slice()).unwrap();
+        let hold = |revision: u8| Hold {
+            user: holder(&name).user,
+            number: Terms { seconds: 3600, is_public: true, is_trace: false, revision: revision.into() }.number(),
+            ..Hold::waiting(&[root(revision)], 0)
+        };
+        let traces = traces_of(&[0, 4, 5, 6].map(hold), std::slice::from_ref(&name), 9);
+
+        let found: Vec<_> =
+            traces.iter().map(|trace| (Terms::of(trace).is_purged(&name), parse_cids(&trace.note))).collect();
+        assert_eq!(found, [(false, vec![root(6)]), (true, vec![root(4), root(5)])]);
+        assert!(traces.iter().all(|trace| is_of_edit(trace) && Terms::of(trace).is_trace));
     }
 }

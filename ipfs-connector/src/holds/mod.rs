@@ -31,7 +31,7 @@ use tokio::sync::{Mutex, Notify, RwLock, watch};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
-pub use self::edits::HeldEdit;
+pub use self::edits::{HeldEdit, PurgedTrace};
 pub use self::unpinned::Unpinned;
 use crate::error::Result;
 use crate::hold_table::{Table, parse_cids};
@@ -66,6 +66,8 @@ pub struct Inner {
     progress: Mutex<Progress>,
     /// Read while the hold of an edit gets the privacy of its name.
     edit_turn: RwLock<()>,
+    /// From the last review of the edits.
+    pub purged_traces: watch::Sender<Vec<PurgedTrace>>,
 }
 
 #[derive(Default)]
@@ -100,6 +102,7 @@ impl Holds {
             has_new: Notify::new(),
             progress: Mutex::default(),
             edit_turn: RwLock::default(),
+            purged_traces: watch::Sender::default(),
         }))
     }
 
@@ -189,6 +192,7 @@ impl Holds {
                 if page.is_empty() || !self.tracker.catch_up().await {
                     break;
                 }
+                page.retain(|hold| !edits::is_of_edit(hold));
                 end_unless_pending(&self.table, &self.tracker.store, page).await?;
             }
         }
@@ -204,7 +208,7 @@ impl Holds {
             if page.is_empty() || !self.tracker.catch_up().await {
                 break;
             }
-            for hold in page {
+            for hold in page.into_iter().filter(|hold| !edits::is_of_edit(hold)) {
                 if let [root] = parse_cids(&hold.note)[..]
                     && self.is_removed(&root).await?
                 {

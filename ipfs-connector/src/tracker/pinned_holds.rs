@@ -19,13 +19,17 @@ pub async fn end_pinned(table: &Table, tracker: &Store) -> Result<()> {
     Ok(())
 }
 
-/// Keeps the holds of pins that the node has not finished, because a power failure can make the tracker's table lose its
-/// latest rows.
 pub async fn end_unless_pending(table: &Table, tracker: &Store, holds: Vec<Hold>) -> Result<()> {
+    let ended = without_pending(tracker, holds).await?;
+    table.end(&Vec::from_iter(ended.iter().map(|hold| hold.id)), Release::Unpinned).await
+}
+
+/// Leaves out the holds of pins that the node has not finished. They must stay, because a power failure can make the
+/// tracker's table lose its latest rows.
+pub async fn without_pending(tracker: &Store, holds: Vec<Hold>) -> Result<Vec<Hold>> {
     let roots: Vec<Vec<CidBytes>> = holds.iter().map(|hold| CidBytes::from_parsed(&parse_cids(&hold.note))).collect();
     let items = tracker.get(&roots.concat()).await?;
     let is_pending =
         |root| items.get(root).is_some_and(|item| item.pending == Some(Operation::Pin) && !item.is_over_quota());
-    let ended = holds.iter().zip(&roots).filter(|(_, roots)| !roots.iter().any(is_pending));
-    table.end(&ended.map(|(hold, _)| hold.id).collect::<Vec<_>>(), Release::Unpinned).await
+    Ok(holds.into_iter().zip(&roots).filter(|(_, roots)| !roots.iter().any(is_pending)).map(|(hold, _)| hold).collect())
 }

@@ -1,6 +1,7 @@
 //! Stores the blocks of edits on the peers of a name, and finds out which of them have complete copies.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::select_ok;
@@ -10,7 +11,7 @@ use pinfold_common::ids::{optional_cid, peers_from_bytes};
 use pinfold_common::model::names::{current, holder};
 use pinfold_common::model::peerset::PeerState;
 use pinfold_common::model::reservation::UNPINNED_SECONDS;
-use pinfold_common::{Cid, Error, PeerId, Result};
+use pinfold_common::{Cid, Code, Error, PeerId, Result};
 use pinfold_proto::connector::{EditTerms, PutBlocks, UploadTerms};
 use pinfold_proto::types::Name;
 use tokio::sync::watch;
@@ -19,13 +20,17 @@ use super::confirm::wait_for_copy;
 use super::placement::place;
 use super::sink::{Receiver, Sink, refuse};
 use super::target::{Pinned, Target};
-use super::{AddContext, version};
+use super::{AddContext, AddParams, Placing, version};
 use crate::cluster::Cluster;
 
 /// Time for which the replaced roots of a user with a quota are held, because they are not charged.
 const SECONDS_WITH_QUOTA: u32 = 30;
 
+/// Interval at which a waiting edit checks that its peers have not failed.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The peers that get the blocks of an edit.
+#[derive(Clone)]
 pub struct Destinations {
     context: AddContext,
     /// The available holders of the current version, and the peers that stand in for the others.
@@ -33,6 +38,7 @@ pub struct Destinations {
     min_peers: usize,
     current: Option<Cid>,
     owner: String,
+    revision: u64,
     has_quota: bool,
 }
 
@@ -46,8 +52,11 @@ pub struct Held {
 
 impl Destinations {
     pub async fn of(context: &AddContext, cluster: &Cluster, name: &Name) -> Result<Destinations> {
-        let params = version::params(cluster, name).await?;
-        let (placement, _) = place(context, &params).await?;
+        Destinations::placed(context, cluster, name, &version::params(cluster, name).await?).await
+    }
+
+    async fn placed(context: &AddContext, cluster: &Cluster, name: &Name, params: &AddParams) -> Result<Destinations> {
+        let (placement, _) = place(context, params).await?;
         let min_peers = placement.min_destinations();
         let mut peers = placement.destinations;
 
@@ -70,13 +79,53 @@ impl Destinations {
         }
         let has_quota = context.has_quota(&name.owner);
         let context = AddContext { budget: context.budget.of_next_upload(), ..context.clone() };
-        Ok(Destinations { context, peers, min_peers, current, owner: holder(name).user, has_quota })
+        Ok(Destinations {
+            context,
+            peers,
+            min_peers,
+            current,
+            owner: holder(name).user,
+            revision: name.revision,
+            has_quota,
+        })
+    }
+
+    /// Runs `work`, and begins again if the cluster gives up one of the peers meanwhile. A frozen peer would hold it up for
+    /// minutes.
+    pub async fn with<T, F: Future<Output = Result<T>>>(
+        self,
+        cluster: &Cluster,
+        name: &Name,
+        work: impl Fn(Destinations) -> F,
+    ) -> Result<T> {
+        let mut destinations = self;
+        loop {
+            tokio::select! {
+                done = work(destinations.clone()) => return done,
+                others = destinations.until_replaced(cluster, name) => destinations = others?,
+            }
+        }
+    }
+
+    async fn until_replaced(&self, cluster: &Cluster, name: &Name) -> Result<Destinations> {
+        loop {
+            tokio::time::sleep(REVIEW_INTERVAL).await;
+            let placing =
+                Placing { preferred_peers: self.peers.clone(), present_bytes: u64::MAX, ..Placing::default() };
+            let params = AddParams { placing, ..version::params(cluster, name).await? };
+            match Destinations::placed(&self.context, cluster, name, &params).await {
+                Ok(now) if self.peers.iter().any(|peer| !now.peers.contains(peer)) => return Ok(now),
+                Err(error) if error.code == Code::NotEnoughPeers => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+        }
     }
 
     /// Holds content that an edit is about to link. The destinations that lack it get it from `source`.
     pub async fn link(&self, cid: Cid, source: impl BlockSource) -> Result<Held> {
         let roots: Vec<Cid> = [cid].into_iter().chain(self.current).collect();
-        let terms = EditTerms { owner: self.owner.clone(), seconds: UNPINNED_SECONDS as u32, is_link: true };
+        let terms =
+            EditTerms { owner: self.owner.clone(), seconds: UNPINNED_SECONDS as u32, is_link: true, revision: 0 };
         let mut held = self.finish(self.open(&self.peers, self.min_peers, terms.clone()), &roots).await?;
         let complete = held.complete();
         if complete.len() >= self.min_peers && !held.loses_a_copy() {
@@ -103,7 +152,7 @@ impl Destinations {
     /// Stores the folder blocks of an edit. Fails unless the result is as complete as the current version.
     pub async fn edit(&self, blocks: Vec<Block>, root: Cid) -> Result<Held> {
         let seconds = if self.has_quota { SECONDS_WITH_QUOTA } else { UNPINNED_SECONDS as u32 };
-        let terms = EditTerms { owner: self.owner.clone(), seconds, is_link: false };
+        let terms = EditTerms { owner: self.owner.clone(), seconds, is_link: false, revision: self.revision };
         let mut sink = self.open(&self.peers, self.min_peers, terms);
         for block in blocks {
             sink.put(block).await?;

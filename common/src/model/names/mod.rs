@@ -19,6 +19,9 @@ pub const MAX_NAME_BYTES: usize = 63;
 pub const DEFAULT_KEEP: u32 = 3;
 /// Minor wire version from which on peers know edits.
 pub const EDITS_VERSION: u32 = 7;
+/// Begins the label of a tree, which therefore is no DNS label.
+const TREE: char = '_';
+const TREE_HASH_BYTES: usize = 8;
 const PREVIEW: &str = "preview-";
 const PREVIEW_HASH_BYTES: usize = 12;
 const MAX_FOLLOWED_BYTES: usize = 512;
@@ -33,12 +36,25 @@ fn is_label(text: &str) -> bool {
 pub fn check_name(name: &str) -> Result<()> {
     let why = match name {
         "ipfs" | "ipns" => "is reserved, because gateways use this subdomain".to_owned(),
-        _ if is_label(name) => return Ok(()),
+        _ if is_label(name) || is_tree(name) => return Ok(()),
         _ => format!(
             "must consist of 1 to {MAX_NAME_BYTES} lower-case letters, digits and inner dashes, such as my-blog"
         ),
     };
     Err(Error::invalid(format!("the name {:?} {why}", shorten(name))))
+}
+
+/// The label of the name that has a user's mutable files. Such a *tree* has no host and no key, and is in no list of names.
+pub fn tree_label(user: &str) -> String {
+    if user.is_empty() || is_label(user) {
+        return format!("{TREE}{user}");
+    }
+    let hash = ring::digest::digest(&ring::digest::SHA256, user.as_bytes());
+    format!("{TREE}{TREE}{}", hex::encode(&hash.as_ref()[..TREE_HASH_BYTES]))
+}
+
+pub fn is_tree(label: &str) -> bool {
+    label.strip_prefix(TREE).is_some_and(|user| user.is_empty() || is_label(user.strip_prefix(TREE).unwrap_or(user)))
 }
 
 /// Parses what a name is to follow: an IPNS key or a domain, alone or in any kind of address. Returns `/ipns/…`.
@@ -101,6 +117,10 @@ pub fn no_such_name(name: &str) -> Error {
 /// The owner of the pins that a mirror has chosen.
 pub fn part_holder(name: &Name) -> Requester {
     Requester { user: holder(name).user + PART_SUFFIX, ..Requester::default() }
+}
+
+pub fn is_part_holder(owner: &str) -> bool {
+    holding_name(owner).is_some() && owner.ends_with(PART_SUFFIX)
 }
 
 /// The CIDs that a name keeps pinned. Some may be listed twice.
@@ -179,6 +199,18 @@ mod tests {
         for bad in ["", "Blog", "a.b", "a:b", "-a", "a-", "ipfs", "blög", &"a".repeat(64)] {
             assert!(check_name(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn each_user_has_a_tree_that_is_no_host() {
+        let labels = ["", "ann", "Ann", "a.part", "ann@example.com"].map(tree_label);
+        assert_eq!(labels[..2], ["_", "_ann"]);
+        assert_eq!(std::collections::HashSet::<&String>::from_iter(&labels).len(), labels.len());
+        for label in &labels {
+            assert!(is_tree(label) && !is_label(label) && check_name(label).is_ok(), "{label}");
+            assert_eq!(holding_name(&of_name("ann", label)), Some(label.as_str()));
+        }
+        assert!(!is_tree("ann") && !is_tree("_a/b") && !is_tree("__"));
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub fn link(name: &Name) -> Option<String> {
 /// The URL of a name at a gateway. `None` if it is private, or if the gateway is reached by an IP address, which has
 /// no subdomains.
 pub fn url(name: &Name, gateway: &str) -> Option<String> {
-    let (scheme, authority) = gateway.split_once("://").filter(|_| !name.private)?;
+    let (scheme, authority) = gateway.split_once("://").filter(|_| !name.private && !super::is_tree(&name.name))?;
     let (host, port) = authority.rfind(':').map_or((authority, ""), |at| authority.split_at(at));
     match (host, name.domains.first(), link(name)) {
         ("localhost", ..) => Some(format!("{scheme}://{}.localhost{port}/", name.name)),
@@ -44,6 +44,7 @@ pub fn kind(name: &Name) -> &'static str {
         (Some(_), ..) => "mirror",
         (None, Some(_), _) => "followed",
         (None, None, Some(_)) => "shared list",
+        (None, None, None) if super::is_tree(&name.name) => "mutable files",
         (None, None, None) => "published",
     }
 }

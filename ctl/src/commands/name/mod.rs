@@ -64,6 +64,13 @@ pub enum NameCommand {
         #[arg(long)]
         give_back: bool,
     },
+    /// Unpin all versions of a name but the current one, and remove them from its history
+    Prune {
+        name: String,
+        /// Also delete at once what only earlier versions and edits have had. That cannot be undone
+        #[arg(long)]
+        purge: bool,
+    },
     /// Remove a name with its IPNS key, and unpin its versions
     Rm {
         name: String,
@@ -113,6 +120,7 @@ pub async fn run(client: &Client, encoding: Encoding, command: NameCommand) -> O
             }
             show::describe(encoding, &name)
         }
+        NameCommand::Prune { name, purge } => prune(client, encoding, name, purge).await,
         NameCommand::Rm { name, force } => remove(client, name, force).await,
         NameCommand::Approve { name } => approve(client, name).await,
     }
@@ -121,6 +129,20 @@ pub async fn run(client: &Client, encoding: Encoding, command: NameCommand) -> O
 /// Parses the value of `--if-current`.
 pub fn condition(text: Option<&str>) -> Outcome<Option<Vec<u8>>> {
     text.map(parse_condition).transpose().map_err(|error| Failure::local("reading --if-current", error))
+}
+
+async fn prune(client: &Client, encoding: Encoding, label: String, purge: bool) -> Outcome {
+    let existence = Existence::MustExist.into();
+    let request = ConfigureName { name: label, existence, remove_versions: true, purge, ..ConfigureName::default() };
+    let name = client.names().configure(request).await?.into_inner();
+    // A peer with 0.5.0 ignores the fields.
+    if name.versions.len() > 1 || (purge && name.purged_index == 0) {
+        return Err(Failure::local("removing the versions", "this needs release 0.6.0 or later on all peers"));
+    }
+    if purge {
+        output::note("the peers now delete what no pin, upload or other user needs; a peer that is down does so later");
+    }
+    show::describe(encoding, &name)
 }
 
 async fn approve(client: &Client, name: String) -> Outcome {

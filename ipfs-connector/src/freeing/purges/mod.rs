@@ -8,11 +8,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ipfs_blockstore::store::{Cutoff, Rescued};
-use ipfs_node::{EmbeddedNode, Goal};
+use ipfs_node::{EmbeddedNode, Goal, Release};
 use pinfold_common::Cid;
 use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::idle::doze;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_proto::consensus::removals_call::Selection;
@@ -24,6 +25,8 @@ use self::sparing::{Purge, Spared, groups};
 use super::reclaim::collect;
 use super::{Collector, keeps};
 use crate::error::Result;
+use crate::hold_table::parse_cids;
+use crate::holds::PurgedTrace;
 use crate::node::PinState;
 use crate::tracker::currency::log_name;
 use crate::tracker::plan::item::{HoldReason, Item, Operation};
@@ -32,6 +35,7 @@ use crate::tracker::plan::item::{HoldReason, Item, Operation};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// With so many postponed purges, further ones wait.
 const MAX_POSTPONED: usize = 10_000;
+const TRACES_AT_ONCE: usize = 16;
 const READ_DEADLINE: Duration = Duration::from_secs(20);
 /// Contains the [`Progress`].
 pub const FILE: &str = "purges";
@@ -83,7 +87,40 @@ pub struct Purger {
 
 impl Purger {
     pub async fn run(&self) {
-        tokio::join!(self.follow_log(), self.delete_leftovers());
+        tokio::join!(self.follow_log(), self.delete_leftovers(), self.follow_traces());
+    }
+
+    /// The roots within bursts of edits are not in the log. After a failure, the next review lists them again.
+    async fn follow_traces(&self) {
+        let mut traces = self.collector.holds.purged_traces.subscribe();
+        loop {
+            let due = traces.borrow_and_update().clone();
+            for traces in due.chunk_by(|one, other| one.index == other.index).flat_map(|all| all.chunks(TRACES_AT_ONCE))
+            {
+                if let Err(error) = self.purge_traces(traces).await {
+                    tracing::debug!(%error, "cannot purge the roots of edits; retrying");
+                }
+            }
+            // This never fails, because the holds own the sender.
+            let _ = traces.changed().await;
+        }
+    }
+
+    /// All traces belong to the same purge.
+    async fn purge_traces(&self, traces: &[PurgedTrace]) -> Result<()> {
+        let table = &self.collector.holds.table;
+        let ids: Vec<u64> = traces.iter().map(|trace| trace.hold).collect();
+        let index = traces.first().map_or(0, |trace| trace.index);
+        let mut purges = Vec::new();
+        for trace in table.get(&ids).await? {
+            for root in parse_cids(&trace.note) {
+                if self.node.pin_state(&root).await? == PinState::NotPinned {
+                    purges.push(Purge { root, index, user: Some(payer(&trace.user).to_owned()) });
+                }
+            }
+        }
+        self.delete(purges, index).await?;
+        table.end(&ids, Release::Unpinned).await
     }
 
     /// Purged blocks that a hold has kept go as soon as it ends.
