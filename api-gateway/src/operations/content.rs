@@ -45,6 +45,9 @@ impl ClusterBlocks {
 
 impl BlockSource for ClusterBlocks {
     async fn blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
+        if let Some(empty) = cids.first().and_then(Verified::empty) {
+            return Ok(vec![empty]);
+        }
         let first_peer = *self.holder.lock();
         let root = *self.root.get_or_init(|| cids.first().copied());
         let mut found = self.operations.find_blocks(&self.user, cids, first_peer, root).await?;

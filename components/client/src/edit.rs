@@ -1,5 +1,6 @@
 //! Changes single entries of the folder to which a name points.
 
+use pinfold_common::model::names::is_tree;
 use pinfold_common::{Cid, Code, Error};
 use pinfold_proto::api::file_change::{Change, Destination, Expect, IfExists, Put, Remove, Transfer};
 use pinfold_proto::api::{AddOptions, EditRequest, FileChange, GetRequest, RootPinOptions};
@@ -15,6 +16,11 @@ pub struct Edit(EditRequest);
 impl Edit {
     pub fn of(name: impl Into<String>) -> Edit {
         Edit(EditRequest { name: name.into(), ..EditRequest::default() })
+    }
+
+    /// An edit of the caller's mutable files, which Kubo's API shows.
+    pub fn of_own_tree() -> Edit {
+        Edit(EditRequest { is_own_tree: true, ..EditRequest::default() })
     }
 
     /// Links a file or a folder. Upload it first, with [`Client::options_for_edit`].
@@ -86,15 +92,14 @@ impl Client {
         // Without holders, the edit fetches the upload from wherever it is.
         let pin = self.pins().get(GetRequest { cid: current.cid.clone(), ..GetRequest::default() }).await;
         let holders = pin.ok().and_then(|pin| pin.into_inner().pin).unwrap_or_default().allocations;
-        let is_version_0 =
-            Cid::try_from(current.cid).is_ok_and(|root| root.version() == ipfs_unixfs::CidFormat::V0.version);
+        let is_version_0 = Cid::try_from(current.cid)
+            .map_or(is_tree(&name.name), |root| root.version() == ipfs_unixfs::CidFormat::V0.version);
         let usual_profile = if is_version_0 { "unixfs-v0-2015" } else { "unixfs-v1-2025" };
         let shape = current.shape.unwrap_or_default();
         Ok(AddOptions {
             pin: Some(RootPinOptions {
                 replication_factor_min: Some(name.replication_factor_min),
                 replication_factor_max: Some(name.replication_factor_max),
-
                 ..RootPinOptions::default()
             }),
             no_pin: true,

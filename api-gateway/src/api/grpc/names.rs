@@ -26,7 +26,13 @@ type Reply<T> = Result<Response<T>, Status>;
 #[tonic::async_trait]
 impl names_server::Names for NamesApi {
     async fn list(&self, request: Request<api::ListNamesRequest>) -> Reply<api::ListNamesReply> {
-        Ok(Response::new(api::ListNamesReply { names: self.0.names(&user_of(&request)?).await? }))
+        let user = user_of(&request)?;
+        let names = if request.get_ref().with_trees {
+            self.0.names_and_trees(&user).await?
+        } else {
+            self.0.names(&user).await?
+        };
+        Ok(Response::new(api::ListNamesReply { names }))
     }
 
     async fn get(&self, request: Request<api::NameRequest>) -> Reply<Name> {
@@ -42,7 +48,7 @@ impl names_server::Names for NamesApi {
     }
 
     async fn edit(&self, request: Request<api::EditRequest>) -> Reply<Name> {
-        Ok(Response::new(self.0.edit(&user_of(&request)?, request.into_inner()).await?))
+        Ok(Response::new(self.0.edit_by_request(&user_of(&request)?, request.into_inner()).await?))
     }
 
     async fn upload(&self, request: Request<Streaming<api::UploadVersionRequest>>) -> Reply<Name> {

@@ -226,7 +226,7 @@ impl Operations {
             user.require_role(Permission::Pin)?;
             let mut params = params.await?;
             // The options of a version come from `version_params`, which has checked the name.
-            if params.holder.is_none() {
+            if params.holder.is_none() && !params.is_name_checked {
                 user.require_own(Permission::Pin)?;
             }
             if params.only_hash {

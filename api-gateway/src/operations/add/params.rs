@@ -53,6 +53,8 @@ pub struct AddParams {
     pub no_pin: bool,
     /// Whether the upload waits for an edit, which ends it.
     pub is_for_edit: bool,
+    /// Whether the user is known to be allowed to edit the name, perhaps with a token for nothing else.
+    pub is_name_checked: bool,
     /// Whether content that gets no pin stays until a garbage collection is requested, or pins need its space.
     pub keeps_unpinned: bool,
     pub format: Format,
@@ -172,7 +174,7 @@ impl AddParams {
 }
 
 impl Shape {
-    pub(super) fn cid_format(&self) -> Result<CidFormat> {
+    pub fn cid_format(&self) -> Result<CidFormat> {
         let Shape { profile, cid_version, raw_leaves, link_limits, .. } = *self;
         FormatOptions { profile, cid_version, hash: &self.hash, raw_leaves, link_limits, attributes: self.stored() }
             .format()
@@ -187,7 +189,7 @@ impl Shape {
     }
 
     /// The attributes that this upload stores.
-    pub(super) fn stored_attributes(&self, attributes: Attributes) -> Attributes {
+    pub fn stored_attributes(&self, attributes: Attributes) -> Attributes {
         self.stored().of(attributes)
     }
 }

@@ -4,13 +4,13 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipfs_unixfs::edit::{Change, Edited, Editor, Effect};
-use ipfs_unixfs::{CidFormat, HashFunction, Profile};
+use ipfs_unixfs::edit::{Change, EditError, Edited, Editor, Effect};
+use ipfs_unixfs::{Block, CidFormat, HashFunction, Profile, Verified};
 use parking_lot::Mutex;
 use pinfold_common::ids::{optional_cid, peers_to_bytes};
-use pinfold_common::model::names::{current, holder};
+use pinfold_common::model::names::{current, holder, is_tree};
 use pinfold_common::model::pin::Privacy;
-use pinfold_common::{Cid, Code, Error, Result};
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change as NameChange;
 use pinfold_proto::consensus::{CommitEdit, UnpinCall};
 use pinfold_proto::types::{Name, PublishName, Shape};
@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
-use super::Edit;
+use super::{Edit, StoredBlocks};
 use crate::auth::User;
 use crate::operations::Operations;
 use crate::operations::add::for_edits::{Destinations, Held};
@@ -38,16 +38,17 @@ pub struct Queues(Arc<Mutex<HashMap<String, VecDeque<Job>>>>);
 struct Job {
     user: User,
     changes: Vec<Change>,
+    blocks: Vec<Block>,
     linked_bytes: u64,
     /// For the first version.
     shape: Option<Shape>,
-    done: oneshot::Sender<Result<Name>>,
+    done: oneshot::Sender<Result<Name, EditError>>,
 }
 
 /// A batch whose blocks are stored.
 struct Stored {
     /// One for each job.
-    results: Vec<Result<()>>,
+    results: Vec<Result<(), EditError>>,
     commit: CommitEdit,
     /// `None` if nothing changes.
     held: Option<Held>,
@@ -61,17 +62,15 @@ impl Queues {
         edit: Edit,
         linked_bytes: u64,
         shape: Option<Shape>,
-    ) -> Result<Name> {
+    ) -> Result<Name, EditError> {
         let (done, result) = oneshot::channel();
-        let job = Job { user: user.clone(), changes: edit.changes, linked_bytes, shape, done };
+        let job = Job { user: user.clone(), changes: edit.changes, blocks: edit.blocks, linked_bytes, shape, done };
         {
             let mut queues = self.0.lock();
             match queues.get_mut(&edit.name) {
                 Some(queue) if queue.len() >= MAX_WAITING => {
-                    return Err(Error::new(
-                        Code::Exhausted,
-                        "too many edits wait for this name; try again in a moment",
-                    ));
+                    let why = "too many edits wait for this name; try again in a moment";
+                    return Err(Error::new(Code::Exhausted, why).into());
                 }
                 Some(queue) => queue.push_back(job),
                 None => {
@@ -115,7 +114,7 @@ impl Operations {
     async fn finish_batch(&self, label: &str, batch: Vec<Job>) {
         let mut pending = vec![batch];
         while let Some(mut jobs) = pending.pop() {
-            let results: Vec<Result<Name>> = match self.commit_batch(label, &jobs).await {
+            let results: Vec<Result<Name, EditError>> = match self.commit_batch(label, &jobs).await {
                 Ok((name, results)) => results.into_iter().map(|result| result.map(|()| name.clone())).collect(),
                 // The quota or the check of a site may refuse only some of the edits.
                 Err(error)
@@ -126,7 +125,7 @@ impl Operations {
                     pending.extend([later, jobs]);
                     continue;
                 }
-                Err(error) => vec![Err(error); jobs.len()],
+                Err(error) => vec![Err(error.into()); jobs.len()],
             };
             for (job, result) in jobs.into_iter().zip(results) {
                 let _ = job.done.send(result);
@@ -134,7 +133,7 @@ impl Operations {
         }
     }
 
-    async fn commit_batch(&self, label: &str, jobs: &[Job]) -> Result<(Name, Vec<Result<()>>)> {
+    async fn commit_batch(&self, label: &str, jobs: &[Job]) -> Result<(Name, Vec<Result<(), EditError>>)> {
         let requester = jobs.first().and_then(|job| job.user.requester());
         let change = async |change| self.cluster.change_name(requester.clone(), change, Privacy::Public).await;
         for _ in 0..ATTEMPTS {
@@ -187,11 +186,15 @@ impl Operations {
         let root = optional_cid(current(name))?;
         let shape = name.versions.first().and_then(|version| version.shape.clone());
         let shape = shape.or_else(|| jobs.iter().find_map(|job| job.shape.clone()).filter(|_| root.is_none()));
-        let mut editor = Editor::new(self.stored_blocks(), format(shape.as_ref(), root)?, root).await?;
+        let carried = jobs.iter().flat_map(|job| &job.blocks);
+        let new = carried.map(|block| (block.cid, Verified::unchanged(block.cid, block.data.clone()))).collect();
+        let source = StoredBlocks { new: Arc::new(new), ..self.stored_blocks() };
+        let mut editor = Editor::new(source, format(name, shape.as_ref())?, root).await?;
 
         let mut commit = CommitEdit { name: name.name.clone(), only_removes: true, ..CommitEdit::default() };
         let mut may_be_empty = name.versions.first().is_none_or(|version| version.is_empty);
         let mut results = Vec::new();
+        let mut blocks = Vec::new();
         for job in jobs {
             let applied = editor.apply(&job.changes).await;
             if let Ok(effect) = applied {
@@ -201,20 +204,24 @@ impl Operations {
                     job.changes.iter().all(|one| removes(one) || matches!(one, Change::Expect { .. }));
                 commit.linked_bytes = commit.linked_bytes.saturating_add(job.linked_bytes);
                 may_be_empty |= job.changes.iter().any(removes);
+                blocks.extend_from_slice(&job.blocks);
             }
-            results.push(applied.map(drop).map_err(Error::from));
+            results.push(applied.map(drop));
         }
-        let Edited { root: result, blocks } = editor.finish().await?;
+        let Edited { root: result, blocks: folder_blocks } = editor.finish().await?;
+        blocks.extend(folder_blocks);
         if Some(result.cid) == root || results.iter().all(Result::is_err) {
             return Ok(Stored { results, commit, held: None });
         }
 
         let written_bytes = blocks.iter().map(|block| block.data.len() as u64).sum();
-        let held = Destinations::of(&self.uploads, &self.cluster, name).await?.edit(blocks, result.cid).await?;
+        let blocks = &blocks;
+        let store = |destinations: Destinations| async move { destinations.edit(blocks.clone(), result.cid).await };
+        let held = Destinations::of(&self.uploads, &self.cluster, name).await?.with(&self.cluster, name, store).await?;
         let commit = CommitEdit {
             edited: current(name).to_vec(),
             cid: result.cid.to_bytes(),
-
+            revision: name.revision,
             complete: peers_to_bytes(&held.complete()),
             written_bytes,
             is_empty: may_be_empty && self.has_no_files(result.cid).await,
@@ -227,14 +234,15 @@ impl Operations {
 }
 
 /// How folder blocks are written: as in the last `publish`, or else like the root.
-fn format(shape: Option<&Shape>, root: Option<Cid>) -> Result<CidFormat> {
+pub(super) fn format(name: &Name, shape: Option<&Shape>) -> Result<CidFormat> {
     let usual = Profile::V1Of2025.format();
-    Ok(match (shape, root) {
+    Ok(match (shape, optional_cid(current(name))?) {
         (Some(shape), _) => Profile::parse(&shape.profile)?.format(),
         (None, Some(root)) if root.version() == CidFormat::V0.version => CidFormat::V0,
         (None, Some(root)) if !ipfs_unixfs::is_identity(&root) => {
             CidFormat { hash: HashFunction::of_hash(root.hash()).unwrap_or(usual.hash), ..usual }
         }
+        (None, None) if is_tree(&name.name) => CidFormat::V0,
         (None, Some(_) | None) => usual,
     })
 }

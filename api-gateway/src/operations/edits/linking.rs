@@ -14,6 +14,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::consensus::{CancelCall, UnpinCall};
 use pinfold_proto::types::{Name, Reservation};
+use tokio_util::sync::CancellationToken;
 
 use super::Edit;
 use crate::auth::User;
@@ -30,20 +31,28 @@ const FETCH_SECONDS: i64 = 24 * 3600;
 
 impl Operations {
     /// Gives each [`Change::Put`] its size. The peers keep the content until the result is dropped.
-    pub(super) async fn link(&self, user: &User, edit: &mut Edit) -> Result<Vec<Held>> {
+    pub(super) async fn link(&self, user: &User, edit: &mut Edit, abandoned: &CancellationToken) -> Result<Vec<Held>> {
         let cids = edit.linked_cids();
         if cids.is_empty() {
             return Ok(Vec::new());
         }
         let name = self.rehearse_edit(user, &edit.name).await?;
         let destinations = Destinations::of(&self.uploads, &self.cluster, &name).await?;
-        let linking = stream::iter(cids).map(|cid| self.link_one(user, &name, &destinations, cid, edit.is_public));
-        let linked: Vec<(Cid, u64, Held)> = linking.buffer_unordered(PARALLEL_LINKS).boxed().try_collect().await?;
+        let link_one = async |cid: Cid| {
+            if !edit.is_public {
+                self.check_not_private(user, &name, cid).await?;
+            }
+            self.link_one(user, &name, &destinations, cid, abandoned).await
+        };
+        // A fetch that is dropped would leave its pin, so all of them run to their end.
+        let linking = stream::iter(cids).map(link_one).buffer_unordered(PARALLEL_LINKS);
+        let linking = linking.inspect_err(|_| abandoned.cancel()).boxed();
+        let linked: Vec<(Cid, u64, Held)> = linking.collect::<Vec<_>>().await.into_iter().collect::<Result<_>>()?;
 
         let sizes: HashMap<Cid, u64> = linked.iter().map(|(cid, dag_bytes, _)| (*cid, *dag_bytes)).collect();
         for change in &mut edit.changes {
             if let Change::Put { target, .. } = change {
-                target.dag_bytes = sizes[&target.cid];
+                target.dag_bytes = sizes.get(&target.cid).copied().unwrap_or(target.dag_bytes);
             }
         }
         Ok(linked.into_iter().map(|(_, _, held)| held).collect())
@@ -55,25 +64,33 @@ impl Operations {
         name: &Name,
         destinations: &Destinations,
         cid: Cid,
-        is_public: bool,
+        abandoned: &CancellationToken,
     ) -> Result<(Cid, u64, Held)> {
         if ![codec::RAW, codec::DAG_PB].contains(&cid.codec()) {
             return Err(no_file(&cid));
         }
-        if !name.private && !is_public && self.has_had_private() {
-            self.check_not_private(user, name, cid).await?;
+        if abandoned.is_cancelled() {
+            return Err(given_up());
         }
-        let held = match destinations.link(cid, self.stored_blocks()).await {
+        let held = match self.hold_linked(name, destinations, cid).await {
             Err(error) if matches!(error.code, Code::NotFound | Code::Unavailable) => {
-                self.fetch(user, name, destinations, cid).await?
+                self.fetch(user, name, destinations, cid, abandoned).await?
             }
             held => held?,
         };
         Ok((cid, self.dag_bytes(&cid, held.bytes).await?, held))
     }
 
-    /// Several files arrive as one folder, so its entries count too.
-    async fn check_not_private(&self, user: &User, name: &Name, cid: Cid) -> Result<()> {
+    async fn hold_linked(&self, name: &Name, destinations: &Destinations, cid: Cid) -> Result<Held> {
+        let link = |destinations: Destinations| async move { destinations.link(cid, self.stored_blocks()).await };
+        destinations.clone().with(&self.cluster, name, link).await
+    }
+
+    /// Fails if this content would become public by omission. Several files arrive as one folder, so its entries count too.
+    pub(super) async fn check_not_private(&self, user: &User, name: &Name, cid: Cid) -> Result<()> {
+        if name.private || !self.has_had_private() {
+            return Ok(());
+        }
         let mut cids = vec![cid];
         if self.cluster.view().has_private
             && let Ok(Entity { kind: EntityKind::Directory(links), .. }) = load(&self.stored_blocks(), &cid).await
@@ -88,7 +105,8 @@ impl Operations {
             }
             let label = &name.name;
             Err(Error::rejected(format!(
-                "nothing was changed, because {cid} is private, and the name {label} is public; say --public"
+                "nothing was changed, because {cid} is private, and the name {label} is public; say --public \
+                 to `ctl files cp` or `put`"
             )))
         };
         stream::iter(cids).map(check).buffer_unordered(PARALLEL_LINKS).boxed().try_collect().await
@@ -112,7 +130,14 @@ impl Operations {
     }
 
     /// Pins content that no peer has, until the peers of the name have it.
-    async fn fetch(&self, user: &User, name: &Name, destinations: &Destinations, cid: Cid) -> Result<Held> {
+    async fn fetch(
+        &self,
+        user: &User,
+        name: &Name,
+        destinations: &Destinations,
+        cid: Cid,
+        abandoned: &CancellationToken,
+    ) -> Result<Held> {
         let requester = Some(part_holder(name));
         let options = PinOptions {
             name: name.name.clone(),
@@ -132,9 +157,10 @@ impl Operations {
         };
         let pinned = self.uploads.target.pin(request, Vec::new()).await?;
 
-        let linked = match destinations.wait_for_copy(&pinned).await {
-            Ok(()) => destinations.link(cid, self.stored_blocks()).await,
-            Err(error) => {
+        let linked = match abandoned.run_until_cancelled(destinations.wait_for_copy(&pinned)).await {
+            Some(Ok(())) => self.hold_linked(name, destinations, cid).await,
+            None => Err(given_up()),
+            Some(Err(error)) => {
                 Err(Error::rejected(format!("nothing was changed, because {cid} cannot be fetched: {error}")))
             }
         };
@@ -162,4 +188,8 @@ impl Operations {
 
 fn no_file(cid: &Cid) -> Error {
     Error::invalid(format!("{cid} is neither a file, a folder nor a symlink"))
+}
+
+fn given_up() -> Error {
+    Error::unavailable("nothing was changed, because the client has stopped waiting")
 }

@@ -1,90 +1,133 @@
 //! Edits: changes some entries of the folder to which a name points. All ways to change files lead here.
 //!
 //! [`linking`] first brings the content that an edit links to the peers of the name. The edit then joins the queue of its
-//! name, from which [`batch`] commits many edits together.
+//! name, from which [`batch`] commits many edits together. [`files`] makes an edit out of the bytes of a file.
 
 mod batch;
+mod files;
 mod linking;
 mod request;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
-use ipfs_unixfs::Verified;
-use ipfs_unixfs::content::BlockSource;
-use ipfs_unixfs::edit::{self, Change};
+use ipfs_unixfs::content::{BlockSource, ReadError};
+use ipfs_unixfs::edit::{self, Change, EditError};
+use ipfs_unixfs::{Block, Verified};
 use pinfold_common::model::names;
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api::EditRequest;
-
 use pinfold_proto::consensus::change_name_call::Change as NameChange;
 use pinfold_proto::types::configure_name::Existence;
 use pinfold_proto::types::{ConfigureName, Name, Shape};
+use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
 pub(super) use self::batch::Queues;
+pub use self::files::NewFile;
 use super::{Operations, audit, privacy};
 use crate::auth::User;
 
 /// One edit.
+#[derive(Default)]
 pub struct Edit {
     pub name: String,
-    /// The size in a [`Change::Put`] is ignored.
+    /// The size in a [`Change::Put`] is ignored, unless its content is in `blocks`.
     pub changes: Vec<Change>,
     pub creates_name: bool,
     /// Whether private content may be put into a public name, and whether a created name is public.
     pub is_public: bool,
+    /// All blocks of small files, which are stored together with the folder blocks.
+    blocks: Vec<Block>,
 }
 
 impl Edit {
+    pub fn of(name: &str, changes: Vec<Change>) -> Edit {
+        Edit { name: name.to_owned(), changes, ..Edit::default() }
+    }
+
+    /// Makes a private name that keeps times, unless it exists.
+    pub fn creating(name: &str) -> Edit {
+        Edit { creates_name: true, ..Edit::of(name, Vec::new()) }
+    }
+
     fn linked_cids(&self) -> BTreeSet<Cid> {
         let target = |change: &Change| if let Change::Put { target, .. } = change { Some(target.cid) } else { None };
-        self.changes.iter().filter_map(target).collect()
+        let is_linked = |cid: &Cid| self.blocks.iter().all(|block| block.cid != *cid);
+        self.changes.iter().filter_map(target).filter(is_linked).collect()
     }
 }
 
 /// Reads the blocks that the peers have, and neither waits for a pin nor asks outside.
 #[derive(Clone)]
-struct StoredBlocks(std::sync::Arc<dyn super::add::Target>);
+struct StoredBlocks {
+    target: Arc<dyn super::add::Target>,
+    /// Blocks that are not stored yet.
+    new: Arc<HashMap<Cid, Verified>>,
+}
 
 impl BlockSource for StoredBlocks {
     async fn blocks(&self, cids: Vec<Cid>) -> Result<Vec<Verified>> {
-        self.0.read_blocks(cids).await
+        match cids.first().and_then(|first| self.new.get(first).cloned().or_else(|| Verified::empty(first))) {
+            Some(block) => Ok(vec![block]),
+            None => self.target.read_blocks(cids).await,
+        }
     }
 }
 
 impl Operations {
-    /// Returns the name after the edit, which may include later edits.
-    pub async fn edit(&self, user: &User, request: EditRequest) -> Result<Name> {
+    pub async fn edit_by_request(&self, user: &User, mut request: EditRequest) -> Result<Name> {
+        if request.is_own_tree {
+            request.name = self.tree_to_edit(user).await?.name.name;
+        }
         user.require_publisher(&request.name)?;
-        let edit = request::parse(request)?;
+        Ok(self.edit(user, request::parse(request)?).await?)
+    }
+
+    /// Returns the name after the edit, which may include later edits. Failures that do not concern a path are
+    /// [`EditError::Read`].
+    pub async fn edit(&self, user: &User, edit: Edit) -> Result<Name, EditError> {
+        user.require_publisher(&edit.name)?;
         names::check_name(&edit.name)?;
         edit::check(&edit.changes)?;
 
-        // A client that disconnects must not leave the pins with which content was fetched.
+        // A client that disconnects ends the fetching, but must not leave the pins for it.
+        let abandoned = CancellationToken::new();
+        let _waiting = abandoned.clone().drop_guard();
         let (operations, user) = (self.clone(), user.clone());
         let editing = async move {
             let (label, linked) = (edit.name.clone(), edit.linked_cids());
-            let edited = operations.run_edit(&user, edit).await;
-            if !edited.as_ref().is_err_and(|error| error.code.is_retryable()) {
+            let edited = operations.run_edit(&user, edit, &abandoned).await;
+            let outcome = edited.as_ref().map(drop).map_err(|error| Error::from(error.clone()));
+            if !outcome.as_ref().is_err_and(|error| error.code.is_retryable()) {
                 operations.end_uploads_for(&user, linked).await;
             }
-            audit::record(&user, "edit", &label, &edited);
+            audit::record(&user, "edit", &label, &outcome);
             let viewer = user.viewer();
-            let name = edited.map_err(|error| privacy::error(&viewer, error))?;
-            Ok(privacy::name(&viewer, name).unwrap_or_default())
+            match edited {
+                Ok(name) => Ok(privacy::name(&viewer, name).unwrap_or_default()),
+                Err(EditError::Read(ReadError::Source(error))) => Err(privacy::error(&viewer, error).into()),
+                Err(error) => Err(error),
+            }
         };
         tokio::spawn(editing.in_current_span()).await.map_err(|error| Error::internal(format!("edit: {error}")))?
     }
 
-    async fn run_edit(&self, user: &User, mut edit: Edit) -> Result<Name> {
+    async fn run_edit(&self, user: &User, mut edit: Edit, abandoned: &CancellationToken) -> Result<Name, EditError> {
         let shape = if edit.creates_name { self.create_folder_name(user, &edit).await? } else { None };
         if edit.changes.is_empty() && shape.is_none() {
-            return self.rehearse_edit(user, &edit.name).await;
+            return Ok(self.rehearse_edit(user, &edit.name).await?);
         }
-        let links = self.link(user, &mut edit).await?;
+        let links = self.link(user, &mut edit, abandoned).await?;
         let linked_bytes = links.iter().map(|link| link.bytes).fold(0, u64::saturating_add);
         self.edits.submit(self, user, edit, linked_bytes, shape).await
+    }
+
+    /// Fails with the reason unless the user can edit the name now.
+    pub async fn check_editable(&self, user: &User, label: &str) -> Result<()> {
+        user.require_publisher(label)?;
+        self.rehearse_edit(user, label).await.map(drop).map_err(|error| privacy::error(&user.viewer(), error))
     }
 
     /// Returns the options of a name that has been created.
@@ -113,6 +156,6 @@ impl Operations {
     }
 
     fn stored_blocks(&self) -> StoredBlocks {
-        StoredBlocks(self.uploads.target.clone())
+        StoredBlocks { target: self.uploads.target.clone(), new: Arc::default() }
     }
 }

@@ -10,11 +10,11 @@ use pinfold_proto::api::{EditRequest, FileChange, file_change};
 use super::Edit;
 
 pub fn parse(request: EditRequest) -> Result<Edit> {
-    let EditRequest { name, changes, creates_name, is_public } = request;
+    let EditRequest { name, changes, creates_name, is_public, .. } = request;
     if changes.len() > MAX_CHANGES {
         return Err(Error::invalid(format!("{} changes in one edit, at most {MAX_CHANGES} allowed", changes.len())));
     }
-    Ok(Edit { name, changes: changes.into_iter().map(change).collect::<Result<_>>()?, creates_name, is_public })
+    Ok(Edit { creates_name, is_public, ..Edit::of(&name, changes.into_iter().map(change).collect::<Result<_>>()?) })
 }
 
 fn change(message: FileChange) -> Result<Change> {

@@ -30,7 +30,7 @@ impl SavedNames {
         if saved.is_empty() && chosen.is_empty() {
             return Ok(names);
         }
-        let listed = client.names().list(ListNamesRequest {}).await?.into_inner().names;
+        let listed = client.names().list(ListNamesRequest { with_trees: true }).await?.into_inner().names;
         let existing: HashMap<String, Name> = listed.into_iter().map(|name| (name.name.clone(), name)).collect();
         if !chosen.is_empty() {
             for name in existing.values() {

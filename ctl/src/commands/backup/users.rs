@@ -120,7 +120,7 @@ pub async fn give_back_names(client: &Client, saved: &[Name], users: &[String]) 
     let was_owned = |name: &Name| {
         saved.iter().any(|old| old.name == name.name && old.owner == name.owner && old.id == name.id && !old.orphaned)
     };
-    for name in client.names().list(ListNamesRequest {}).await?.into_inner().names {
+    for name in client.names().list(ListNamesRequest { with_trees: true }).await?.into_inner().names {
         if name.orphaned && users.contains(&name.owner) && was_owned(&name) {
             let existence = Existence::MustExist.into();
             let request = ConfigureName { name: name.name, existence, give_back: true, ..ConfigureName::default() };
@@ -138,7 +138,7 @@ pub async fn note_orphans(client: &Client, saved: &[User]) -> Outcome {
     let missing = missing(client, saved).await?;
     let is_present =
         |name: &str| saved.iter().any(|user| user.name == name) && missing.iter().all(|user| user.name != name);
-    for name in client.names().list(ListNamesRequest {}).await?.into_inner().names {
+    for name in client.names().list(ListNamesRequest { with_trees: true }).await?.into_inner().names {
         if name.orphaned && is_present(&name.owner) {
             let Name { name: label, owner, .. } = name;
             output::note(format_args!(

@@ -12,7 +12,7 @@ use crate::client::{Client, Outcome};
 use crate::output::{self, Cell, Table, Tone, count, size_text};
 
 pub async fn ls(client: &Client, encoding: Encoding) -> Outcome {
-    let names = client.names().list(ListNamesRequest {}).await?.into_inner().names;
+    let names = client.names().list(ListNamesRequest::default()).await?.into_inner().names;
     if encoding == Encoding::Json {
         return output::print_all_json(&names.iter().map(text::to_json).collect::<Vec<_>>());
     }

@@ -50,7 +50,7 @@ pub async fn with_pins(client: &Client, encoding: Encoding, user: String, asking
 }
 
 async fn names_of(client: &Client, user: &str) -> Outcome<Vec<types::Name>> {
-    let mut names = client.names().list(api::ListNamesRequest::default()).await?.into_inner().names;
+    let mut names = client.names().list(api::ListNamesRequest { with_trees: true }).await?.into_inner().names;
     names.retain(|name| name.owner == user);
     Ok(names)
 }

@@ -6,7 +6,7 @@ use pinfold_base::Cid;
 
 use super::ReadError;
 use super::source::{BlockSource, read_block};
-use crate::{Entity, EntityKind, Link, codec, is_identity};
+use crate::{Attributes, Entity, EntityKind, Link, codec, is_identity};
 
 /// Limits of one request. The size is approximate.
 const BATCH_BLOCKS: usize = 64;
@@ -43,6 +43,13 @@ impl Entry {
 
 /// Returns one entry for each link. Reads their first blocks, except for raw blocks, which are always files.
 pub async fn describe<S: BlockSource>(source: &S, links: &[Link]) -> Result<Vec<Entry>, ReadError> {
+    Ok(describe_with_attributes(source, links).await?.into_iter().map(|(entry, _)| entry).collect())
+}
+
+pub async fn describe_with_attributes<S: BlockSource>(
+    source: &S,
+    links: &[Link],
+) -> Result<Vec<(Entry, Attributes)>, ReadError> {
     let mut batches: Vec<Vec<Link>> = Vec::new();
     let mut bytes = 0;
     for link in links {
@@ -62,13 +69,16 @@ pub async fn describe<S: BlockSource>(source: &S, links: &[Link]) -> Result<Vec<
     described.buffered(PARALLEL_BATCHES).try_concat().await
 }
 
-async fn describe_batch<S: BlockSource>(source: S, links: Vec<Link>) -> Result<Vec<Entry>, ReadError> {
+async fn describe_batch<S: BlockSource>(source: S, links: Vec<Link>) -> Result<Vec<(Entry, Attributes)>, ReadError> {
     let is_stored = |link: &&Link| link.cid.codec() != codec::RAW && !is_identity(&link.cid);
     let mut entries = Vec::with_capacity(links.len());
     let mut blocks = Vec::new().into_iter();
     for (at, link) in links.iter().enumerate() {
         if link.cid.codec() == codec::RAW {
-            entries.push(Entry { cid: link.cid, kind: EntryKind::File { bytes: link.dag_bytes } });
+            entries.push((
+                Entry { cid: link.cid, kind: EntryKind::File { bytes: link.dag_bytes } },
+                Attributes::default(),
+            ));
             continue;
         }
         if is_stored(&link) && blocks.len() == 0 {
@@ -80,7 +90,8 @@ async fn describe_batch<S: BlockSource>(source: S, links: Vec<Link>) -> Result<V
             Some(block) => block,
             None => read_block(&source, &link.cid).await?,
         };
-        entries.push(Entry::new(link.cid, &Entity::decode(block.cid(), block.data())?.kind));
+        let entity = Entity::decode(block.cid(), block.data())?;
+        entries.push((Entry::new(link.cid, &entity.kind), entity.attributes));
     }
     Ok(entries)
 }

@@ -32,7 +32,7 @@ pub use car::{ByteRange, Scope, write_car, write_export};
 pub use changes::{Change, changes};
 pub use checking::check_in_background;
 pub use directory::list;
-pub use entries::{Entry, EntryKind, describe};
+pub use entries::{Entry, EntryKind, describe, describe_with_attributes};
 pub use equality::has_same_content;
 pub use error::ReadError;
 pub use file::{load, read_file};
