@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use super::Call;
 use super::cid_text::CidText;
+use super::mutable::ToFiles;
 use super::pins::kept;
 use super::respond::{self, Answer};
 use crate::api::multipart;
@@ -42,12 +43,12 @@ impl Call<'_> {
         let mut params = self.add_params()?;
         params.placing.expected_bytes = http_body::Body::size_hint(&body).lower();
         let is_wrapped = params.shape.wrap_with_directory;
-        let cids = self.cids;
+        let to_files = self.to_files(&mut params).await?;
         let (started, _) = oneshot::channel();
         let read = |inputs| multipart::feed(body, boundary, inputs, started);
         let running = self.operations.start_add(self.user.clone(), ready(Ok(params)), read);
-        let lines = stream::unfold(Some(running), move |running| next_lines(running, is_wrapped, cids));
-        respond::lines(lines.boxed()).await
+        let adding = Adding { running, is_wrapped, cids: self.cids, to_files };
+        respond::lines(stream::unfold(Some(adding), next_lines).boxed()).await
     }
 
     fn add_params(&self) -> Result<AddParams> {
@@ -108,7 +109,7 @@ impl Call<'_> {
     }
 
     /// The mode and the modification time for all entries. As in Kubo, 0 means none.
-    fn attributes(&self) -> Result<Attributes> {
+    pub(super) fn attributes(&self) -> Result<Attributes> {
         let mode = self.integer("mode")?.map(multipart::unix_mode).filter(|mode| *mode != 0);
         let seconds = self.integer("mtime")?.unwrap_or(0);
         let nanoseconds = self.integer("mtime-nsecs")?.unwrap_or(0);
@@ -126,24 +127,37 @@ impl Call<'_> {
     }
 }
 
-/// Waits for the next event of an upload. Returns the lines for this event and for all others that have already
-/// arrived.
-async fn next_lines(
-    running: Option<RunningUpload>,
+struct Adding {
+    running: RunningUpload,
     is_wrapped: bool,
     cids: CidText,
-) -> Option<(Result<Bytes>, Option<RunningUpload>)> {
-    let mut running = running?;
-    let Some(first) = running.events.recv().await else {
-        let failure = running.finish().await.err()?;
-        return Some((Err(failure), None));
-    };
-    let mut lines = Vec::new();
-    append_go_json(&mut lines, &added_object(first, is_wrapped, cids));
-    while let Ok(event) = running.events.try_recv() {
-        append_go_json(&mut lines, &added_object(event, is_wrapped, cids));
+    to_files: Option<ToFiles>,
+}
+
+/// Waits for the next event of an upload. Returns the lines for this event and for all others that have already
+/// arrived.
+async fn next_lines(adding: Option<Adding>) -> Option<(Result<Bytes>, Option<Adding>)> {
+    let mut adding = adding?;
+    let mut next = adding.running.events.recv().await;
+    if next.is_none() {
+        let finishing = async {
+            adding.running.finish().await?;
+            match adding.to_files {
+                Some(to_files) => to_files.link().await,
+                None => Ok(()),
+            }
+        };
+        return Some((Err(finishing.await.err()?), None));
     }
-    Some((Ok(lines.into()), Some(running)))
+    let mut lines = Vec::new();
+    while let Some(event) = next {
+        if let Some(to_files) = &mut adding.to_files {
+            to_files.note(&event);
+        }
+        append_go_json(&mut lines, &added_object(event, adding.is_wrapped, adding.cids));
+        next = adding.running.events.try_recv().ok();
+    }
+    Some((Ok(lines.into()), Some(adding)))
 }
 
 fn added_object(event: Event, is_wrapped: bool, cids: CidText) -> AddedObject {

@@ -21,7 +21,15 @@ pub enum Command {
     DagStat,
     DiagHealthy,
     DiagSys,
+    FilesCp,
+    FilesFlush,
+    FilesLs,
+    FilesMkdir,
+    FilesMv,
+    FilesRead,
+    FilesRm,
     FilesStat,
+    FilesWrite,
     Get,
     Id,
     KeyGen,
@@ -53,12 +61,14 @@ pub enum Command {
 impl Command {
     /// Whether the body of the request has the content to store.
     pub fn is_upload(self) -> bool {
-        [Command::Add, Command::BlockPut, Command::DagImport, Command::DagPut, Command::KeyImport].contains(&self)
+        use Command::{Add, BlockPut, DagImport, DagPut, FilesWrite, KeyImport};
+        [Add, BlockPut, DagImport, DagPut, FilesWrite, KeyImport].contains(&self)
     }
 
     /// Whether the response is content instead of JSON.
     pub fn returns_content(self) -> bool {
-        [Command::BlockGet, Command::Cat, Command::DagExport, Command::DagGet, Command::Get].contains(&self)
+        use Command::{BlockGet, Cat, DagExport, DagGet, FilesRead, Get};
+        [BlockGet, Cat, DagExport, DagGet, FilesRead, Get].contains(&self)
     }
 }
 
@@ -93,7 +103,7 @@ const fn embedded(name: &'static str, permission: Permission, command: Command) 
     Entry { name, permission, scope: Scope::Embedded, command }
 }
 
-pub static CALLS: [Entry; 42] = [
+pub static CALLS: [Entry; 50] = [
     cluster("add", Permission::Pin, Command::Add),
     cluster("block/put", Permission::Pin, Command::BlockPut),
     cluster("dag/import", Permission::Pin, Command::DagImport),
@@ -108,6 +118,14 @@ pub static CALLS: [Entry; 42] = [
     embedded("block/rm", Permission::Admin, Command::BlockRm),
     embedded("diag/healthy", Permission::Read, Command::DiagHealthy),
     embedded("diag/sys", Permission::Read, Command::DiagSys),
+    embedded("files/cp", Permission::Pin, Command::FilesCp),
+    embedded("files/flush", Permission::Read, Command::FilesFlush),
+    embedded("files/ls", Permission::Read, Command::FilesLs),
+    embedded("files/mkdir", Permission::Pin, Command::FilesMkdir),
+    embedded("files/mv", Permission::Pin, Command::FilesMv),
+    embedded("files/read", Permission::Read, Command::FilesRead),
+    embedded("files/rm", Permission::Pin, Command::FilesRm),
+    embedded("files/write", Permission::Pin, Command::FilesWrite),
     embedded("key/gen", Permission::Pin, Command::KeyGen),
     embedded("key/import", Permission::Pin, Command::KeyImport),
     embedded("key/list", Permission::Read, Command::KeyList),
@@ -138,7 +156,7 @@ pub static CALLS: [Entry; 42] = [
     node("version", Command::Version),
 ];
 
-/// Read-only calls that the proxy forwards to Kubo. Embedded nodes do not support them.
+/// Read-only calls that the proxy forwards to Kubo. Embedded nodes have only those that are in [`CALLS`] too.
 pub const KUBO_READS: [&str; 20] = [
     "bitswap/ledger",
     "bitswap/stat",
@@ -201,9 +219,7 @@ pub fn route(name: &str, kind: NodeKind, allowed: &[String]) -> Result<(Route, P
 /// What to use in place of a call that needs Kubo.
 pub fn alternative(name: &str) -> Option<&'static str> {
     match name.split('/').next()? {
-        "files" => {
-            Some("instead of mutable files, publish the versions of a folder with `ctl publish` or name/publish")
-        }
+        "files" => Some("files/mkdir and files/write take a mode and a time, and files/write a CID version"),
         "pubsub" => Some("use a Kubo node for pubsub, or GET /events of the REST API to follow the pins"),
         "config" => Some("use `ctl config` on the machine of the peer"),
         "bootstrap" => Some("set ipfs.embedded.bootstrap with `ctl config set`, or use swarm/connect"),
@@ -262,7 +278,7 @@ mod tests {
             let route = route(entry.name, NodeKind::Embedded, &[]);
             assert_eq!(route, Ok((Route::Own(entry.command), entry.permission)), "{}", entry.name);
         }
-        assert_eq!(route("files/read", NodeKind::Embedded, &["*".to_owned()]), Err(Refused::NeedsKubo));
+        assert_eq!(route("files/chcid", NodeKind::Embedded, &["*".to_owned()]), Err(Refused::NeedsKubo));
     }
 
     #[test]

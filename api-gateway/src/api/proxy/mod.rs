@@ -11,6 +11,7 @@ mod dag;
 mod files;
 mod indirect;
 mod ls;
+mod mutable;
 mod names;
 mod node;
 mod options;
@@ -225,7 +226,15 @@ impl Call<'_> {
             Command::DagStat => self.dag_stat().await,
             Command::DiagHealthy => self.diag_healthy().await,
             Command::DiagSys => self.diag_sys().await,
+            Command::FilesCp => self.files_cp().await,
+            Command::FilesFlush => self.files_flush().await,
+            Command::FilesLs => self.files_ls().await,
+            Command::FilesMkdir => self.files_mkdir().await,
+            Command::FilesMv => self.files_mv().await,
+            Command::FilesRead => self.files_read().await,
+            Command::FilesRm => self.files_rm().await,
             Command::FilesStat => self.files_stat().await,
+            Command::FilesWrite => self.files_write(body).await,
             Command::Get => self.get().await,
             Command::Id => self.id().await,
             Command::KeyGen => self.key_gen().await,

@@ -59,8 +59,8 @@ const ADD: &[Definition] = options![
     "mode" Integer Obeyed, "mtime" Integer Obeyed, "mtime-nsecs" Integer Obeyed, "only-hash" | "n" Bool Obeyed,
     "pin" Bool Obeyed, "pin-name" Text Obeyed, "preserve-mode" Bool Obeyed, "preserve-mtime" Bool Obeyed,
     "progress" | "p" Bool Obeyed, "raw-leaves" Bool Obeyed, "silent" Bool Obeyed, "trickle" | "t" Bool Obeyed,
-    "wrap-with-directory" | "w" Bool Obeyed,
-    "inline" Bool Refused, "nocopy" Bool Refused, "to-files" Text Refused,
+    "to-files" Text Obeyed, "wrap-with-directory" | "w" Bool Obeyed,
+    "inline" Bool Refused, "nocopy" Bool Refused,
     "dereference-args" Bool WithoutEffect, "dereference-symlinks" Bool WithoutEffect, "fscache" Bool WithoutEffect,
     "hidden" | "H" Bool WithoutEffect, "ignore" Texts WithoutEffect, "ignore-rules-path" Text WithoutEffect,
     "inline-limit" Integer WithoutEffect, "quiet" | "q" Bool WithoutEffect, "quieter" | "Q" Bool WithoutEffect,
@@ -96,6 +96,31 @@ const fn of_command(command: Command) -> &'static [Definition] {
             "store-codec" Text Obeyed, "allow-big-block" Bool WithoutEffect,
         ],
         Command::DagStat => options!["progress" | "p" Bool WithoutEffect],
+        // Each change of the mutable files is safe when it returns, so there is nothing to flush.
+        Command::FilesCp => {
+            options!["force" Bool Obeyed, "parents" | "p" Bool Obeyed, "flush" | "f" Bool WithoutEffect]
+        }
+        Command::FilesFlush | Command::FilesMv => options!["flush" | "f" Bool WithoutEffect],
+        Command::FilesLs => {
+            options!["long" | "l" Bool Obeyed, "flush" | "f" Bool WithoutEffect, "U" Bool WithoutEffect]
+        }
+        // All folders that edits write have the CID version of the root.
+        Command::FilesMkdir => options![
+            "mode" Integer Obeyed, "mtime" Integer Obeyed, "mtime-nsecs" Integer Obeyed, "parents" | "p" Bool Obeyed,
+            "cid-version" | "cid-ver" Integer WithoutEffect, "flush" | "f" Bool WithoutEffect, "hash" Text WithoutEffect,
+        ],
+        Command::FilesRead => {
+            options!["count" | "n" Integer Obeyed, "offset" | "o" Integer Obeyed, "flush" | "f" Bool WithoutEffect]
+        }
+        Command::FilesRm => {
+            options!["force" Bool Obeyed, "recursive" | "r" Bool Obeyed, "flush" | "f" Bool WithoutEffect]
+        }
+        Command::FilesWrite => options![
+            "cid-version" | "cid-ver" Integer Obeyed, "count" | "n" Integer Obeyed, "create" | "e" Bool Obeyed,
+            "hash" Text Obeyed, "mode" Integer Obeyed, "mtime" Integer Obeyed, "mtime-nsecs" Integer Obeyed,
+            "offset" | "o" Integer Obeyed, "parents" | "p" Bool Obeyed, "raw-leaves" Bool Obeyed,
+            "truncate" | "t" Bool Obeyed, "flush" | "f" Bool WithoutEffect,
+        ],
         Command::FilesStat => options![
             "with-local" Bool Obeyed, "flush" | "f" Bool WithoutEffect, "format" Text WithoutEffect,
             "hash" Bool WithoutEffect, "size" Bool WithoutEffect,

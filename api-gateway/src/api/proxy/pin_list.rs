@@ -7,6 +7,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use pinfold_common::formats::json::to_go_json;
 use pinfold_common::ids::{cid_from_bytes, shorten};
+use pinfold_common::model::names::{holding_name, is_tree};
 use pinfold_common::model::pin::{PinMode, PinType};
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::consensus::Consistency;
@@ -111,7 +112,8 @@ impl Call<'_> {
             types: [PinType::Data, PinType::Meta].map(|kind| kind.to_proto() as i32).to_vec(),
             consistency: Consistency::Local,
         };
-        Ok(self.operations.list(&self.user, request).await?.map_ok(|chunk| chunk.pins).boxed())
+        let pins_of = |pins: Vec<types::Pin>| pins.into_iter().filter(counts_as_pin).collect();
+        Ok(self.operations.list(&self.user, request).await?.map_ok(move |chunk| pins_of(chunk.pins)).boxed())
     }
 
     async fn roots(&self) -> Result<Pins> {
@@ -142,7 +144,7 @@ impl Call<'_> {
         let mut maybe_indirect = Vec::new();
         for path in paths {
             let cid = self.cid_of(path).await?;
-            let pin = self.operations.get(&self.user, &cid, Consistency::Local).await?.pin;
+            let pin = self.operations.get(&self.user, &cid, Consistency::Local).await?.pin.filter(counts_as_pin);
             let is_recursive = pin.as_ref().is_some_and(|pin| pin.max_depth != 0);
             match pin.map(|pin| wanted.entry(pin)).transpose()?.flatten() {
                 Some(entry) => entries.push(entry),
@@ -166,6 +168,12 @@ impl Call<'_> {
         }
         Ok(entries)
     }
+}
+
+/// Kubo keeps mutable files without a pin.
+fn counts_as_pin(pin: &types::Pin) -> bool {
+    let is_of_tree = |owner: &String| holding_name(owner).is_some_and(is_tree);
+    pin.owners.is_empty() || pin.objects > 0 || !pin.owners.iter().all(is_of_tree)
 }
 
 fn not_pinned(path: &str) -> Error {

@@ -11,8 +11,10 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream, Stream};
-use http::header::{CONTENT_TYPE, HeaderValue};
+use http::header::{CONTENT_TYPE, HeaderValue, TRAILER};
 use http::{HeaderMap, HeaderName, Response, StatusCode};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use pinfold_base::streamed::streamed;
 use pinfold_common::formats::json::to_go_json;
 use pinfold_common::{Code, Error, Result};
@@ -28,6 +30,7 @@ const CHUNKED_OUTPUT: HeaderName = HeaderName::from_static("x-chunked-output");
 const STREAM_OUTPUT: HeaderName = HeaderName::from_static("x-stream-output");
 /// Header with the size of the content. Clients need it to show their progress.
 const CONTENT_BYTES: HeaderName = HeaderName::from_static("x-content-length");
+const STREAM_ERROR: HeaderName = HeaderName::from_static("x-stream-error");
 
 pub type Answer = Response<Body>;
 
@@ -68,6 +71,20 @@ fn document(body: impl Into<Body>) -> Answer {
 
 pub fn json(value: &impl Serialize) -> Answer {
     document(to_go_json(value))
+}
+
+pub fn nothing() -> Answer {
+    document(Body::empty())
+}
+
+/// A complete response that also has an error in Kubo's trailer. Its documents say what has failed.
+pub fn with_failure(documents: Vec<u8>, message: &'static str) -> Answer {
+    let trailers = HeaderMap::from_iter([(STREAM_ERROR, HeaderValue::from_static(message))]);
+    let frames = [Frame::data(Bytes::from(documents)), Frame::trailers(trailers)];
+    let mut answer = document(Body::new(StreamBody::new(stream::iter(frames).map(Ok::<_, Error>))));
+    answer.headers_mut().insert(TRAILER, HeaderValue::from_static("X-Stream-Error"));
+    answer.headers_mut().insert(CHUNKED_OUTPUT, ONE);
+    answer
 }
 
 /// Waits for the first item of a stream, so that an earlier error can still set the status of the response.
@@ -167,6 +184,10 @@ pub async fn within(limit: Option<Duration>, answer: impl Future<Output = Result
     // Clients of Kubo recognise this message.
     let too_late = |_| Error::outcome_unknown("context deadline exceeded");
     let answer = timeout_at(deadline, answer).await.map_err(too_late)??;
+    // Such a response is complete already.
+    if answer.headers().contains_key(TRAILER) {
+        return Ok(answer);
+    }
     Ok(answer.map(|body| {
         let data = stream::try_unfold(body.into_data_stream(), move |mut data| async move {
             let next = timeout_at(deadline, data.next()).await.map_err(too_late)?;

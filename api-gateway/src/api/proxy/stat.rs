@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::Call;
 use super::files::end_of;
+use super::mutable::is_immutable;
 use super::respond::{self, Answer};
 use crate::api::multipart::go_mode;
 use crate::operations::PathReader;
@@ -100,10 +101,7 @@ impl Call<'_> {
     pub(super) async fn files_stat(&self) -> Result<Answer> {
         let path = self.argument()?;
         let blocks = self.blocks()?;
-        if !path.starts_with("/ipfs/") {
-            return Err(Error::invalid("an embedded node has no mutable files, so the path must begin with /ipfs/"));
-        }
-        let cid = end_of(&blocks, path).await?;
+        let cid = if is_immutable(path) { end_of(&blocks, path).await? } else { self.find_mutable(path).await?.1.cid };
         let data = read_block(&blocks, &cid).await?.into_data();
         let entity = Entity::decode(&cid, &data)?;
         let links = if cid.codec() == codec::DAG_PB { dag_pb_links(&cid, &data)? } else { Vec::new() };

@@ -70,6 +70,22 @@ impl Files {
         }
     }
 
+    /// Streams the content of the first file.
+    pub async fn first_stream(mut self) -> Result<BoxStream<'static, Result<Bytes>>> {
+        self.next().await?.ok_or_else(|| Error::invalid("file argument 'data' is required"))?;
+        let data = stream::try_unfold(self.inputs, |inputs| async move {
+            let next = inputs.lock().await.recv().await.transpose()?;
+            match next {
+                Some(Input::Data(data)) => Ok(Some((data, inputs))),
+                Some(Input::EndOfFile) => Ok(None),
+                Some(Input::Directory { .. } | Input::File { .. } | Input::Symlink { .. }) | None => {
+                    Err(Error::invalid("the upload ended in the middle of a file"))
+                }
+            }
+        });
+        Ok(data.boxed())
+    }
+
     /// Waits for the start of the next file. Returns `None` at the end of the upload.
     async fn next(&mut self) -> Result<Option<File>> {
         match self.inputs.lock().await.recv().await.transpose()? {
