@@ -56,7 +56,8 @@ async fn note_on_files(kubo: &Kubo) -> Option<String> {
         Err(error) => format!("size unknown: {}", one_line(&error)),
     };
     Some(format!(
-        "Not imported: the mutable files ({amount}), in which IPFS Desktop keeps everything. Add --files to pin them."
+        "Not imported: the mutable files ({amount}), in which IPFS Desktop keeps everything. Add --files to pin them, \
+         or --into-files to go on changing them."
     ))
 }
 

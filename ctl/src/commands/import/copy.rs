@@ -5,6 +5,7 @@ use futures::{StreamExt as _, stream};
 use ipfs_unixfs::car::writer;
 use ipfs_unixfs::{Block, MAX_BLOCK_BYTES, is_identity};
 use pinfold_client::upload::send_and_receive;
+use pinfold_common::Cid;
 use pinfold_common::model::pin::PinMode;
 use pinfold_proto::api::{self, add_reply::Reply, add_request::Part};
 use tokio::sync::mpsc;
@@ -45,8 +46,29 @@ pub(super) async fn all(client: &Client, kubo: &Kubo, pins: &[Planned], bulk: &B
 }
 
 async fn copy(client: &Client, kubo: &Kubo, pin: &Planned) -> Outcome {
+    let is_direct = pin.mode == PinMode::Direct || pin.existing.as_ref().is_some_and(|pin| pin.max_depth == 0);
+    let options = api::RootPinOptions {
+        replication_factor_min: pin.request.replication_factor_min,
+        replication_factor_max: pin.request.replication_factor_max,
+        name: pin.request.name.clone(),
+        ..api::RootPinOptions::default()
+    };
+    // An upload can pin only recursively.
+    let options = api::AddOptions { pin: Some(options), no_pin: is_direct, ..api::AddOptions::default() };
+    upload(client, kubo, &pin.cid, if is_direct { PinMode::Direct } else { PinMode::Recursive }, options).await
+}
+
+/// Uploads a DAG of Kubo, or only its first block.
+pub(super) async fn upload(
+    client: &Client,
+    kubo: &Kubo,
+    root: &Cid,
+    mode: PinMode,
+    options: api::AddOptions,
+) -> Outcome {
+    let options = api::AddOptions { format: "car".to_owned(), request_key: request_key(), ..options };
     let (sender, receiver) = mpsc::channel(QUEUED_MESSAGES);
-    let reading = async move { send(kubo, pin, &sender).await.map_err(|failure| (failure, sender)) };
+    let reading = async move { send(kubo, root, mode, options, &sender).await.map_err(|failure| (failure, sender)) };
     let receiving = async {
         let mut replies = client.add().add(ReceiverStream::new(receiver)).await?.into_inner();
         while let Some(reply) = replies.message().await? {
@@ -60,28 +82,13 @@ async fn copy(client: &Client, kubo: &Kubo, pin: &Planned) -> Outcome {
     Ok(())
 }
 
-async fn send(kubo: &Kubo, pin: &Planned, sender: &Sender) -> Outcome {
+async fn send(kubo: &Kubo, root: &Cid, mode: PinMode, options: api::AddOptions, sender: &Sender) -> Outcome {
     let unreadable = |error: String| Failure::local("reading from Kubo", error);
-    let is_direct = pin.mode == PinMode::Direct || pin.existing.as_ref().is_some_and(|pin| pin.max_depth == 0);
-    let options = api::RootPinOptions {
-        replication_factor_min: pin.request.replication_factor_min,
-        replication_factor_max: pin.request.replication_factor_max,
-        name: pin.request.name.clone(),
-        ..api::RootPinOptions::default()
-    };
-    // An upload can pin only recursively.
-    let options = api::AddOptions {
-        pin: Some(options),
-        format: "car".to_owned(),
-        no_pin: is_direct,
-        request_key: request_key(),
-        ..api::AddOptions::default()
-    };
-
-    let body = if is_direct { kubo.block(&pin.cid).await } else { kubo.export(&pin.cid).await };
+    let is_direct = mode == PinMode::Direct;
+    let body = if is_direct { kubo.block(root).await } else { kubo.export(root).await };
     let mut body = body.map_err(unreadable)?;
     send_part(sender, Part::Options(options)).await?;
-    send_part(sender, Part::Entry(api::Entry { path: pin.cid.to_string(), ..api::Entry::default() })).await?;
+    send_part(sender, Part::Entry(api::Entry { path: root.to_string(), ..api::Entry::default() })).await?;
     if !is_direct {
         while let Some(data) = body.next().await.map_err(unreadable)? {
             send_data(sender, data).await?;
@@ -96,7 +103,7 @@ async fn send(kubo: &Kubo, pin: &Planned, sender: &Sender) -> Outcome {
         }
         block.extend_from_slice(&data);
     }
-    let car = writer::encode(&pin.cid, &[Block { cid: pin.cid, data: block.into() }]);
+    let car = writer::encode(root, &[Block { cid: *root, data: block.into() }]);
     send_data(sender, car.into()).await
 }
 

@@ -9,6 +9,7 @@ mod http;
 mod kubo;
 mod mirror;
 mod service;
+mod tree;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -79,6 +80,9 @@ pub struct ImportKubo {
     /// Also pin the root of the node's mutable files (`ipfs files`), in which IPFS Desktop keeps everything
     #[arg(long)]
     pub files: bool,
+    /// Also copy the node's mutable files into yours, where `ipfs files` can go on changing them
+    #[arg(long, conflicts_with = "no_copy")]
+    pub into_files: bool,
     /// File that contains the access token, if the Kubo node requires one (API.Authorizations)
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
@@ -142,6 +146,7 @@ impl PinProvider {
 
 pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcome {
     let mut left_behind = Vec::new();
+    let mut fills_tree = false;
     let (mut provider, options) = match command {
         Import::Service(arguments) => {
             let service = Service::new(&arguments.url, arguments.token_file.as_deref(), arguments.before)?;
@@ -153,7 +158,8 @@ pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcom
             if arguments.files {
                 besides_pins::include_files(&mut kubo).await?;
             }
-            left_behind = besides_pins::left_behind(&kubo, arguments.files).await;
+            left_behind = besides_pins::left_behind(&kubo, arguments.files || arguments.into_files).await;
+            fills_tree = arguments.into_files;
             let copies_content = !arguments.no_copy && !arguments.options.dry_run;
             (PinProvider::Kubo { kubo, copies_content }, arguments.options)
         }
@@ -166,7 +172,12 @@ pub async fn run(client: &Client, encoding: Encoding, command: Import) -> Outcom
         bulk.track_content()?;
     }
     let work = import_all(client, &mut provider, &options, &mut bulk).await;
-    let outcome = bulk.finish(work);
+    let mut outcome = bulk.finish(work);
+    if let PinProvider::Kubo { kubo, .. } = &provider
+        && fills_tree
+    {
+        outcome = outcome.and(tree::fill(client, kubo, Run::of(options.dry_run)).await);
+    }
     left_behind.into_iter().for_each(output::note);
     outcome
 }

@@ -1,0 +1,138 @@
+//! Copies the mutable files of a Kubo node into the user's tree. Kubo may have only parts of them, because its `files cp`
+//! fetches nothing. Each complete file or folder is one upload and one edit.
+
+use futures::{StreamExt as _, stream};
+use pinfold_client::Edit;
+use pinfold_common::Cid;
+use pinfold_common::ids::parse_cid;
+use pinfold_common::model::pin::PinMode;
+use pinfold_proto::api::AddOptions;
+use serde::Deserialize;
+
+use super::copy::upload;
+use super::kubo::Kubo;
+use crate::client::{Client, Failure, Outcome};
+use crate::commands::pin::bulk::Run;
+use crate::output::{self, count, one_line, size_text};
+
+const PARALLEL_ENTRIES: usize = 8;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Stat {
+    hash: String,
+    r#type: String,
+    cumulative_size: u64,
+    /// Whether Kubo has all blocks.
+    #[serde(default)]
+    local: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listing {
+    objects: Vec<Object>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Object {
+    links: Vec<Link>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Link {
+    name: String,
+    hash: String,
+}
+
+/// What has become of one entry.
+enum Step {
+    Copied {
+        bytes: u64,
+    },
+    /// A folder with incomplete parts. These are its entries, with their paths.
+    Opened(Vec<(String, Cid)>),
+}
+
+struct Copier<'a> {
+    client: &'a Client,
+    kubo: &'a Kubo,
+    /// The label of the tree, and the options of its uploads. `None` in a dry run.
+    target: Option<(String, AddOptions)>,
+}
+
+pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
+    let root: Stat = kubo.json("files/stat?arg=/").await.map_err(unreadable)?;
+    let mut target = None;
+    if run == Run::Real {
+        let label = client.edit(Edit::of_own_tree()).await?.name;
+        let options = client.options_for_edit(&label).await?;
+        target = Some((label, options));
+    }
+    let copier = Copier { client, kubo, target };
+
+    let mut pending = vec![(String::new(), parse_cid(&root.hash).map_err(unreadable)?)];
+    let (mut copied_bytes, mut left_out) = (0, 0_u64);
+    while !pending.is_empty() {
+        let copier = &copier;
+        let steps = stream::iter(std::mem::take(&mut pending))
+            .map(|(path, cid)| async move { (copier.copy(&path, &cid).await, path) });
+        let mut steps = steps.buffered(PARALLEL_ENTRIES);
+        while let Some((step, path)) = steps.next().await {
+            match step {
+                Ok(Step::Copied { bytes }) => copied_bytes += bytes,
+                Ok(Step::Opened(entries)) => pending.extend(entries),
+                Err(failure @ Failure::Network(_)) => return Err(failure),
+                Err(failure) => {
+                    left_out += 1;
+                    output::note(format_args!("left out /{}: {failure}", one_line(&path)));
+                }
+            }
+        }
+    }
+    let verb = if run == Run::Real { "copied" } else { "would copy" };
+    output::note(format_args!("{verb} {} of mutable files", size_text(copied_bytes)));
+    if left_out > 0 {
+        let why = format!("{} left out; `ipfs pin add` makes Kubo fetch what it lacks", count(left_out, "path"));
+        return Err(Failure::local("copying the mutable files", why));
+    }
+    Ok(())
+}
+
+fn unreadable(error: impl ToString) -> Failure {
+    Failure::local("reading the mutable files of Kubo", error)
+}
+
+impl Copier<'_> {
+    async fn copy(&self, path: &str, cid: &Cid) -> Outcome<Step> {
+        let stat = format!("files/stat?arg=/ipfs/{cid}&with-local=true&offline=true");
+        let stat: Stat = self.kubo.json(&stat).await.map_err(unreadable)?;
+        if stat.local {
+            if let Some((label, options)) = &self.target {
+                if !ipfs_unixfs::is_identity(cid) {
+                    upload(self.client, self.kubo, cid, PinMode::Recursive, options.clone()).await?;
+                }
+                self.client.edit(Edit::of(label).put(cid, path)).await?;
+            }
+            return Ok(Step::Copied { bytes: stat.cumulative_size });
+        }
+        if stat.r#type != "directory" {
+            return Err(unreadable("Kubo has only a part of this file"));
+        }
+
+        let listing = format!("ls?arg={cid}&resolve-type=false&size=false&offline=true");
+        let listing: Listing = self.kubo.json(&listing).await.map_err(unreadable)?;
+        if let Some((label, _)) = &self.target {
+            self.client.edit(Edit::of(label).make_folder(path)).await?;
+        }
+        let entry = |Link { name, hash }| {
+            let path = if path.is_empty() { name } else { format!("{path}/{name}") };
+            Ok((path, parse_cid(&hash).map_err(unreadable)?))
+        };
+        Ok(Step::Opened(
+            listing.objects.into_iter().flat_map(|object| object.links).map(entry).collect::<Outcome<_>>()?,
+        ))
+    }
+}
