@@ -4,6 +4,7 @@
 //! To add an API, create a folder here and a section in the configuration, and serve it with
 //! [`pinfold_http::serve`].
 
+mod dav;
 #[cfg(test)]
 mod description;
 mod downloads;
@@ -37,6 +38,7 @@ use pinfold_common::Result;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_http::{Handler, is_grpc};
 
+use self::dav::Dav;
 use self::grpc::Grpc;
 use self::pipeline::{in_span, span_of};
 use self::rest::Rest;
@@ -45,12 +47,14 @@ use crate::auth::AccessControl;
 use crate::config::Config;
 use crate::operations::Operations;
 
-/// The REST and gRPC APIs and the web page, which share a port. gRPC requests are recognised by their content type.
+/// The REST and gRPC APIs, WebDAV and the web page, which share a port. gRPC requests are recognised by their content
+/// type.
 #[derive(Clone)]
 pub struct RestAndGrpc {
     rest: Arc<Rest>,
     grpc: Arc<Grpc>,
     web: Arc<Web>,
+    dav: Arc<Dav>,
     is_traced: bool,
     durations: Durations,
 }
@@ -61,6 +65,7 @@ struct Durations {
     rest: Histogram,
     grpc: Histogram,
     web: Histogram,
+    dav: Histogram,
 }
 
 impl RestAndGrpc {
@@ -72,13 +77,15 @@ impl RestAndGrpc {
     ) -> Result<RestAndGrpc> {
         let grpc = Grpc::new(&operations, access_control.clone(), &config.rest.cors, shutdown.clone())?;
         let web = Arc::new(Web::new(config, operations.clone(), access_control.clone(), shutdown));
+        let dav = Arc::new(Dav::new(config, operations.clone(), access_control.clone()));
         let rest = Arc::new(Rest::new(config, operations, access_control));
         let durations = Durations {
             rest: metrics::histogram!("pinfold_gateway_request_seconds", "api" => "rest"),
             grpc: metrics::histogram!("pinfold_gateway_request_seconds", "api" => "grpc"),
             web: metrics::histogram!("pinfold_gateway_request_seconds", "api" => "web"),
+            dav: metrics::histogram!("pinfold_gateway_request_seconds", "api" => "webdav"),
         };
-        Ok(RestAndGrpc { rest, grpc: Arc::new(grpc), web, is_traced: config.is_traced, durations })
+        Ok(RestAndGrpc { rest, grpc: Arc::new(grpc), web, dav, is_traced: config.is_traced, durations })
     }
 
     async fn answer(self, request: Request<Body>) -> Response<Body> {
@@ -90,6 +97,8 @@ impl RestAndGrpc {
         } else if is_for_web_page(&request) {
             // Box this large future. Otherwise, every request to the APIs would reserve memory for it.
             (self.durations.web, Box::pin(self.web.answer(request)).await)
+        } else if dav::is_for_dav(&request) {
+            (self.durations.dav, Box::pin(self.dav.answer(request)).await)
         } else {
             (self.durations.rest, self.rest.answer(request).await)
         };
