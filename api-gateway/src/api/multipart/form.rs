@@ -2,13 +2,12 @@
 
 use axum::body::Body;
 use bstr::{BString, ByteSlice as _};
-use ipfs_unixfs::Attributes;
 use multer::Field;
 use pinfold_common::query::Plus;
 use pinfold_common::{Error, Result};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Parts, ReadError, check_count, conclude, file_name, next_data, send_file};
+use super::{Parts, ReadError, attributes_of, check_count, conclude, file_name, next_data, send, send_file};
 use crate::operations::add::Input;
 
 /// Name of the checkbox that puts all files into a new folder.
@@ -69,7 +68,7 @@ async fn read(
     let _ = form.send(Ok(known));
     let mut next = Some(first);
     let mut count = 0;
-    while let Some(file) = next {
+    while let Some(mut file) = next {
         count += 1;
         check_count(count)?;
         let path = path_of(&file)?;
@@ -77,7 +76,16 @@ async fn read(
         if !is_wrapped && top_of(&path) != first_name {
             return Err(Error::invalid("several files need a folder: tick the box that creates one").into());
         }
-        send_file(file, path, Attributes::default(), inputs).await?;
+        // The script of the page sends times and empty folders in the same way as Kubo's clients.
+        let attributes = attributes_of(file.name().unwrap_or_default())?;
+        if file.content_type().is_some_and(|kind| kind.essence_str() == "application/x-directory") {
+            while next_data(&mut file).await?.is_some() {}
+            // The next part cannot be read while this one exists.
+            drop(file);
+            send(inputs, Input::Directory { path, attributes }).await?;
+        } else {
+            send_file(file, path, attributes, inputs).await?;
+        }
         next = next_part(parts).await?;
     }
     Ok(())

@@ -69,21 +69,28 @@ pub fn upload_form(visitor: &Visitor, action: &str, label: &str, options: &Marku
                 input type="checkbox" name="wrap-with-directory" value="true";
                 "Put the files into a new folder (required for several files)"
             }
-            div.drop {
-                label { span { "Choose files" } input type="file" name="file" multiple; }
-                " or "
-                label {
-                    span { "a folder" }
-                    input type="file" name="file" aria-label="Choose a folder" webkitdirectory;
-                }
-                span.wide data-hint hidden { ", or drop them here" }
+            (upload_controls(label))
+        }
+    }
+}
+
+/// The part of an upload form that the script of the page operates.
+pub fn upload_controls(label: &str) -> Markup {
+    html! {
+        div.drop {
+            label { span { "Choose files" } input type="file" name="file" multiple; }
+            " or "
+            label {
+                span { "a folder" }
+                input type="file" name="file" aria-label="Choose a folder" webkitdirectory;
             }
-            p.chosen role="status" hidden {}
-            progress max="1" value="0" aria-label="Upload" hidden {}
-            div.actions {
-                button.primary { (label) }
-                button type="button" data-cancel hidden { "Cancel" }
-            }
+            span.wide data-hint hidden { ", or drop them here" }
+        }
+        p.chosen role="status" hidden {}
+        progress max="1" value="0" aria-label="Upload" hidden {}
+        div.actions {
+            button.primary { (label) }
+            button type="button" data-cancel hidden { "Cancel" }
         }
     }
 }

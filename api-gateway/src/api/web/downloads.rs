@@ -11,6 +11,7 @@ use pinfold_proto::api::create_download_link_request::Top;
 
 use super::Web;
 use super::controls::{button, hidden, select, token};
+use super::folders::{parse_path, path_value};
 use super::layout::{Content, Pace, Section};
 use super::respond::{Answer, redirect};
 use super::routes::ROOT;
@@ -24,13 +25,13 @@ const DAY_SECONDS: u64 = 24 * 3600;
 const LINK_DAYS: [(u64, &str); 4] = [(1, "for a day"), (7, "for a week"), (30, "for 30 days"), (365, "for a year")];
 
 /// The form for a download link. `top` is the field `cid` or `name` with its value.
-pub fn link_form(visitor: &Visitor, top: (&str, &str), path: &str) -> Markup {
+pub fn link_form(visitor: &Visitor, top: (&str, &str), path: &[impl AsRef<[u8]>]) -> Markup {
     let days = LINK_DAYS.map(|(days, text)| (days.to_string(), text.to_owned()));
     html! {
         details id="link" data-keep {
             summary { "Share with a link" }
             form.fields.row method="post" action={ (ROOT) "links" } {
-                (token(visitor)) (hidden(top.0, top.1)) (hidden("path", path))
+                (token(visitor)) (hidden(top.0, top.1)) (hidden("path", &path_value(path)))
                 (select("Anybody with the link can read this", "days", &days, "7"))
                 button { "Get a link" }
             }
@@ -58,7 +59,7 @@ pub async fn create_link(web: &Web, visitor: &Visitor, origin: &str, form: &Quer
     };
     let days = LINK_DAYS.into_iter().find(|(days, _)| days.to_string() == form.get("days"));
     let (days, _) = days.ok_or_else(|| Error::invalid("days: not one of the choices"))?;
-    let path = form.get("path").split('/').filter(|name| !name.is_empty()).map(|name| name.as_bytes().to_vec());
+    let path = parse_path(form.get("path")).into_iter().map(Vec::from);
     let request =
         CreateDownloadLinkRequest { top: Some(top), path: path.collect(), lifetime_seconds: days * DAY_SECONDS };
     let link = web.operations.create_download_link(&visitor.user, request).await?;

@@ -128,7 +128,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str, query: &Query<'_>) -
         @if listing.has_more {
             div.actions { a.button href={ (folder_page(&root, &path)) "&from=" (skipped + ROWS_PER_PAGE) } { "More" } }
         }
-        @if may_link { (downloads::link_form(visitor, ("cid", &root.to_string()), &path.join("/"))) }
+        @if may_link { (downloads::link_form(visitor, ("cid", &root.to_string()), &path)) }
     };
     Ok(Content { title: format!("Files of {name}"), section: Section::Pins, pace: Pace::Never, markup })
 }

@@ -54,7 +54,14 @@ pub struct Content {
 
 /// Messages about completed actions. After an action, the browser is redirected to a page whose address names the
 /// message. Reloading that page does not repeat the action.
-const NOTICES: [(&str, &str); 26] = [
+const NOTICES: [(&str, &str); 33] = [
+    ("files-added", "The files are stored."),
+    ("folder-made", "The folder has been made."),
+    ("files-moved", "Moved."),
+    ("renamed", "Renamed."),
+    ("files-deleted", "Deleted. Earlier versions keep what they had."),
+    ("brought-back", "Brought back."),
+    ("pruned", "The earlier versions have been removed."),
     ("published", "Published. The name points to the new version."),
     ("publishing", "The name moves when the new version has enough complete copies."),
     ("links-ended", "All your download links and upload links have ended."),

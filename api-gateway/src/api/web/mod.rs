@@ -13,6 +13,7 @@ mod cookies;
 mod disks;
 mod downloads;
 mod files;
+mod folders;
 mod layout;
 mod live;
 mod names;
@@ -56,8 +57,8 @@ use crate::auth::{AccessControl, Denied, Presented, Refusal, User};
 use crate::config::Config;
 use crate::operations::Operations;
 
-/// Maximum size of a form without files.
-const MAX_FORM_BYTES: usize = 64 * 1024;
+/// Maximum size of a form without files. It may name all entries on the page of a folder.
+const MAX_FORM_BYTES: usize = 256 * 1024;
 const LOGIN: &str = "/ui/login";
 /// Path of the stream with the updates of an open page.
 const LIVE: &str = "/ui/live";
@@ -200,6 +201,8 @@ impl Web {
             Page::Add => add::show(self, visitor),
             Page::Names => names::show_list(self, visitor).await,
             Page::Name { name } => names::show(self, visitor, name).await,
+            Page::Folder { name } => folders::show(self, visitor, name, query).await,
+            Page::Entry { name } => folders::show_entry(self, visitor, name, query).await,
             Page::Warnings { name } => publishing::show_warnings(self, visitor, name).await,
             Page::Peers => peers::show(self, visitor).await,
             Page::Peer { peer } => peer::show(self, visitor, peer).await,
@@ -221,6 +224,9 @@ impl Web {
         if let Action::Publish { name } = action {
             return publishing::upload(self, visitor, name, head.headers(), body).await;
         }
+        if let Action::UploadFiles { name } = action {
+            return folders::upload(self, visitor, name, head, body).await;
+        }
         let text = read_form(body).await?;
         let form = Query::parse(Some(&text));
         visitor.check_form(form.get("token"))?;
@@ -228,7 +234,7 @@ impl Web {
         match action {
             Action::LogOut => Ok(self.log_out(head, &visitor.user).await),
             // Uploads are handled at the start of this function, because they contain files.
-            Action::Upload | Action::Publish { .. } => {
+            Action::Upload | Action::Publish { .. } | Action::UploadFiles { .. } => {
                 Err(Error::internal("an upload was handled like a form without files"))
             }
             Action::Pin => pins::pin_content(self, visitor, &form).await,
@@ -245,6 +251,9 @@ impl Web {
             Action::CreateLink => downloads::create_link(self, visitor, &self.origin(head), &form).await.map(page),
             Action::EndLinks => downloads::end_links(self, visitor).await,
             Action::CreateName => names::create(self, visitor, &form).await,
+            Action::CreateFolderName => folders::create(self, visitor, &form).await,
+            Action::ChangeFiles { name } => folders::change(self, visitor, name, &form).await,
+            Action::PruneName { name } => names::prune(self, visitor, name, &form).await,
             Action::Rollback { name } => publishing::roll_back(self, visitor, name, &form).await,
             Action::Promote { name } => publishing::promote(self, visitor, name, &form).await,
             Action::SetSite { name } => publishing::set_site(self, visitor, name, &form).await,

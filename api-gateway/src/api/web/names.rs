@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use pinfold_common::Result;
-use pinfold_common::model::names::{current, text};
+use pinfold_common::model::names::{current, is_tree, text};
 use pinfold_common::model::phrases::{count, reachability};
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::query::Query;
@@ -13,7 +13,8 @@ use pinfold_proto::types::{ConfigureName, MirrorPart, Name, NameVersion};
 
 use super::Web;
 use super::controls::{Tone, bar, button, button_for, confirmation, input, require_confirmation, tag, token};
-use super::files::{changes_page, files_page};
+use super::files::changes_page;
+use super::folders::{folder_icon, folder_page, version_page};
 use super::layout::{Content, Pace, Section};
 use super::privacy;
 use super::publishing::{page_of, preview_table, publish_card};
@@ -29,21 +30,32 @@ pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
     let now = Timestamp::now();
     let markup = html! {
         h1 { "Names" }
-        p.lead { "A name moves to a new version only when that version is stored safely." }
+        p.lead { "A name is a folder or a website with its history. Each version is stored safely before it counts." }
         @if names.is_empty() {
             p.empty { "There are no names yet." }
         } @else {
             (name_table(&names, now))
         }
         @if visitor.may(Permission::Pin) {
-            section.card id="new" aria-labelledby="new-heading" data-keep {
-                h2 id="new-heading" { "New name" }
-                form.fields method="post" action={ (ROOT) "names" } {
-                    (token(visitor))
-                    (input("Name, such as my-blog", "name", &[("required", ""), ("autocomplete", "off"), ("autocapitalize", "none")]))
-                    label.check { input type="checkbox" name="site" value="true"; "It is a website: check each version" }
-                    (privacy::field(web, visitor))
-                    div.actions { button.primary { "Create" } }
+            div.columns {
+                section.card id="new-folder" aria-labelledby="new-folder-heading" data-keep {
+                    h2 id="new-folder-heading" { "New folder" }
+                    form.fields method="post" action={ (ROOT) "folders" } {
+                        (token(visitor))
+                        (input("Name, such as photos", "folder", &[("required", ""), ("autocomplete", "off"), ("autocapitalize", "none")]))
+                        p.soft { "It is private, and you can change it file by file." }
+                        div.actions { button.primary { "Make the folder" } }
+                    }
+                }
+                section.card id="new" aria-labelledby="new-heading" data-keep {
+                    h2 id="new-heading" { "New name for publishing" }
+                    form.fields method="post" action={ (ROOT) "names" } {
+                        (token(visitor))
+                        (input("Name, such as my-blog", "name", &[("required", ""), ("autocomplete", "off"), ("autocapitalize", "none")]))
+                        label.check { input type="checkbox" name="site" value="true"; "It is a website: check each version" }
+                        (privacy::field(web, visitor))
+                        div.actions { button { "Create" } }
+                    }
                 }
             }
         }
@@ -71,14 +83,25 @@ fn name_table(names: &[Name], now: Timestamp) -> Markup {
     }
 }
 
+/// The files of a name, unless its settings are all that matters yet.
+pub fn page_to_open(name: &Name) -> String {
+    let has_files = !name.versions.is_empty() && name.sharing.is_none() && name.mirroring.is_none();
+    if has_files { folder_page(&name.name, &[]) } else { page_of(&name.name) }
+}
+
 fn name_row(name: &Name, now: Timestamp) -> Markup {
     let newest = name.versions.first();
     html! {
         tr {
-            th scope="row" { a href=(page_of(&name.name)) { (name.name) } (privacy::lock(name.private)) }
+            th scope="row" {
+                (folder_icon()) a href=(page_to_open(name)) { (name.name) } (privacy::lock(name.private))
+            }
             td { (text::kind(name)) }
             td {
-                @if let Some(version) = newest { (version.number) " " }
+                a href=(page_of(&name.name)) title="Versions and settings" {
+                    @if let Some(version) = newest { "Version " (version.number) } @else { "none yet" }
+                }
+                " "
                 @if name.pending.is_some() { (tag(Tone::Plain, "new one pending")) " " }
                 @if text::has_problem(name) { (tag(Tone::Warning, "needs attention")) }
             }
@@ -113,21 +136,32 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
         @if !name.versions.is_empty() {
             div.actions {
                 @if let Some(url) = url { a.button href=(url) { "Open" } }
-                a.button href=(files_page(&text::cid(current(&name)))) { "Browse the files" }
+                a.button href=(folder_page(label, &[])) { "Browse the files" }
             }
         }
         @for warning in text::warnings(&name) { p.notice.bad { (warning) } }
         (mirror)
-        @if may_publish { (publish_card(visitor, &name)) }
+        @if may_publish && !is_tree(label) { (publish_card(visitor, &name)) }
         (preview_table(&name, gateway.as_deref(), may_publish.then_some(visitor), now))
         @if name.versions.is_empty() && name.pending.is_none() {
             p.empty { "There is no version yet." }
         } @else {
             (version_table(&name, may_publish.then_some(visitor), now))
         }
-        @if may_change && !name.versions.is_empty() { (downloads::link_form(visitor, ("name", label), "")) }
+        @if may_change && !name.versions.is_empty() { (downloads::link_form(visitor, ("name", label), &[""; 0])) }
         @if may_change && name.sharing.is_none() && name.mirroring.is_none() && name.domains.is_empty() {
             div.actions { (privacy::switch(visitor, &page, name.private)) }
+        }
+        @if may_publish && name.versions.len() > 1 {
+            details id="prune" data-keep {
+                summary { "Remove the earlier versions" }
+                form.fields method="post" action={ (page) "/prune" } {
+                    (token(visitor))
+                    (confirmation("Keep only the current version"))
+                    label.check { input type="checkbox" name="purge" value="true"; "Also delete for good what only they had" }
+                    div.actions { button.danger { "Remove the versions" } }
+                }
+            }
         }
         @if may_change {
             details id="remove" data-keep {
@@ -183,6 +217,9 @@ fn version_state(name: &Name, at: usize, publisher: Option<&Visitor>) -> Markup 
             span.soft { "as the current one" }
         } @else if !version.kept {
             span.soft { "unpinned" }
+        }
+        @if version.kept && !has_current_content {
+            a href=(version_page(&name.name, &[], version.number)) aria-label={ "Files of version " (version.number) } { "files" }
         }
         @if can_go_back {
             @if let Some(visitor) = publisher { " " (rollback_button(visitor, name, version)) }
@@ -261,6 +298,19 @@ pub async fn approve(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>)
     };
     web.operations.configure_name(&visitor.user, request).await?;
     Ok(redirect(&format!("{}?done=approving", page_of(name))))
+}
+
+pub async fn prune(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {
+    require_confirmation(form.get("confirm"))?;
+    let request = ConfigureName {
+        name: name.to_owned(),
+        existence: Existence::MustExist.into(),
+        remove_versions: true,
+        purge: form.is_true("purge"),
+        ..ConfigureName::default()
+    };
+    web.operations.configure_name(&visitor.user, request).await?;
+    Ok(redirect(&format!("{}?done=pruned", page_of(name))))
 }
 
 pub async fn remove(web: &Web, visitor: &Visitor, name: &str, form: &Query<'_>) -> Result<Answer> {

@@ -23,6 +23,14 @@ pub enum Page<'a> {
     Name {
         name: &'a str,
     },
+    /// A folder within a name.
+    Folder {
+        name: &'a str,
+    },
+    /// A file or a folder within a name, with its history.
+    Entry {
+        name: &'a str,
+    },
     /// What the check of a version finds.
     Warnings {
         name: &'a str,
@@ -69,6 +77,10 @@ pub enum Action<'a> {
     CreateLink,
     EndLinks,
     CreateName,
+    CreateFolderName,
+    UploadFiles { name: &'a str },
+    ChangeFiles { name: &'a str },
+    PruneName { name: &'a str },
     Publish { name: &'a str },
     Rollback { name: &'a str },
     Promote { name: &'a str },
@@ -107,6 +119,8 @@ pub fn page(path: &str) -> Option<Page<'_>> {
         ["add"] => Page::Add,
         ["names"] => Page::Names,
         ["names", name] => Page::Name { name },
+        ["names", name, "files"] => Page::Folder { name },
+        ["names", name, "entry"] => Page::Entry { name },
         ["names", name, "warnings"] => Page::Warnings { name },
         ["peers"] => Page::Peers,
         ["peers", "rebalance"] => Page::Rebalance,
@@ -137,6 +151,10 @@ pub fn action(path: &str) -> Option<Action<'_>> {
         ["links"] => Action::CreateLink,
         ["links", "end"] => Action::EndLinks,
         ["names"] => Action::CreateName,
+        ["folders"] => Action::CreateFolderName,
+        ["names", name, "upload"] => Action::UploadFiles { name },
+        ["names", name, "files"] => Action::ChangeFiles { name },
+        ["names", name, "prune"] => Action::PruneName { name },
         ["names", name, "publish"] => Action::Publish { name },
         ["names", name, "rollback"] => Action::Rollback { name },
         ["names", name, "promote"] => Action::Promote { name },

@@ -1,4 +1,5 @@
-// The pages work without this script. It updates open pages, shows the progress of uploads, and copies links.
+// The pages work without this script. It updates open pages, shows the progress of uploads, counts selected files, and
+// copies links.
 "use strict";
 
 const shortcut = document.querySelector("[data-shortcut]");
@@ -121,7 +122,36 @@ if (live) {
   follow();
 }
 
-// Lists the files below a dropped file or folder, with their paths.
+document.addEventListener("click", event => {
+  const question = event.target.closest("button[data-confirm]")?.dataset.confirm;
+  if (question && !confirm(question)) event.preventDefault();
+});
+
+// The buttons for the selected entries of a folder appear when there are some.
+const selection = document.querySelector(".selection");
+if (selection) {
+  const list = selection.closest("form");
+  const [all, boxes] = [list.querySelector("[data-select-all]"), [...list.querySelectorAll("[name=entry]")]];
+  const count = () => {
+    const selected = boxes.filter(box => box.checked).length;
+    selection.hidden = selected === 0;
+    selection.querySelector("[data-count]").textContent = `${selected} selected`;
+    if (!all) return;
+    all.hidden = false;
+    all.checked = selected === boxes.length;
+    all.indeterminate = selected > 0 && !all.checked;
+  };
+  list.addEventListener("change", event => {
+    if (event.target === all) for (const box of boxes) box.checked = all.checked;
+    count();
+  });
+  window.addEventListener("pageshow", count);
+  count();
+}
+
+const EMPTY_FOLDER = "application/x-directory";
+
+// Lists the files and the empty folders below a dropped file or folder, with their paths.
 async function filesOf(entry, folder = "") {
   const path = folder + entry.name;
   if (entry.isFile) return [{ path, file: await new Promise((resolve, reject) => entry.file(resolve, reject)) }];
@@ -129,7 +159,9 @@ async function filesOf(entry, folder = "") {
   for (;;) {
     // Each call returns only some of the entries.
     const entries = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
-    if (entries.length === 0) return files;
+    if (entries.length === 0) {
+      return files.length > 0 ? files : [{ path, file: new Blob([], { type: EMPTY_FOLDER }) }];
+    }
     for (const child of entries) for (const file of await filesOf(child, path + "/")) files.push(file);
   }
 }
@@ -160,9 +192,11 @@ if (form) {
     drop.hidden = button === cancel;
     chosen.setAttribute("aria-live", drop.hidden ? "off" : "polite");
   };
+  // A folder takes files as soon as they are chosen, and gets their times.
+  const isIntoFolder = form.classList.contains("into-folder");
   let files = [];
   form.classList.add("scripted");
-  form.querySelector("[data-fallback]").remove();
+  form.querySelector("[data-fallback]")?.remove();
   form.querySelector("[data-hint]").hidden = false;
   offer(null);
   // The HTML has the options first, because the server must receive them before the files. With this script, the order
@@ -177,9 +211,11 @@ if (form) {
     if (drop.hidden) return;
     files = list;
     const bytes = files.reduce((sum, { file }) => sum + file.size, 0);
-    const what = files.length === 1 ? files[0].path : `${files.length} files`;
+    const count = files.filter(({ file }) => file.type !== EMPTY_FOLDER).length;
+    const what = files.length === 1 ? files[0].path : `${count} ${count === 1 ? "file" : "files"}`;
     say(files.length > 0 ? `${what}, ${sizeText(bytes)}` : "");
     offer(files.length > 0 ? submit : null);
+    if (isIntoFolder && files.length > 0) form.requestSubmit();
   };
   form.addEventListener("change", event => {
     if (event.target.type !== "file") return;
@@ -216,7 +252,10 @@ if (form) {
     for (const [name, value] of new FormData(form)) if (typeof value === "string") data.append(name, value);
     const tops = new Set(files.map(({ path }) => path.split("/")[0]));
     if (tops.size > 1) data.append("wrap-with-directory", "true");
-    for (const { path, file } of files) data.append("file", file, encodeURIComponent(path));
+    for (const { path, file } of files) {
+      const time = isIntoFolder && file.lastModified ? `?mtime=${Math.floor(file.lastModified / 1000)}` : "";
+      data.append("file" + time, file, encodeURIComponent(path));
+    }
 
     const [request, started] = [new XMLHttpRequest(), Date.now()];
     request.upload.onprogress = ({ loaded, total }) => {
@@ -239,7 +278,8 @@ if (form) {
       finish(page.getElementById("problem")?.textContent ?? "The upload failed. Reload the page and try again.");
     };
     // Once the peer has received everything, it may complete the upload even without a connection.
-    const outcome = () => (progress.value < 1 ? "Nothing was pinned." : "Look under Pins before you try again.");
+    const [nothing, look] = isIntoFolder ? ["Nothing was changed.", "Reload the page"] : ["Nothing was pinned.", "Look under Pins"];
+    const outcome = () => (progress.value < 1 ? nothing : look + " before you try again.");
     request.onerror = () => finish("The connection to this peer was lost. " + outcome());
     request.onabort = () => finish("Cancelled. " + outcome());
     cancel.onclick = () => request.abort();

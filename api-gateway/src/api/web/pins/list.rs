@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::names::{current, holder};
 use pinfold_common::model::phrases::{owners, pin_size};
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::pin::label;
@@ -14,6 +15,7 @@ use pinfold_proto::Permission;
 use pinfold_proto::api::search_request::Order;
 use pinfold_proto::api::{FoundPin, SearchReply};
 use pinfold_proto::ids::CidBytes;
+use pinfold_proto::types::Name;
 use tokio::time::Instant;
 
 use super::copies::summary;
@@ -22,9 +24,12 @@ use super::search::{Search, Show};
 use crate::api::web::Web;
 use crate::api::web::choices::PRIVACY_FIELD;
 use crate::api::web::controls::{hidden, input, select, tag};
+use crate::api::web::folders::folder_icon;
 use crate::api::web::layout::{Content, Pace, Section};
+use crate::api::web::names::page_to_open;
 use crate::api::web::picture::name_of;
 use crate::api::web::privacy;
+use crate::api::web::publishing::page_of;
 use crate::api::web::routes::ROOT;
 use crate::api::web::text::{count, sentence, short, time};
 use crate::api::web::visitor::Visitor;
@@ -42,6 +47,9 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
     let after = query.get("after");
     let (found, pins) =
         tokio::join!(find(web, visitor, &search, after.to_owned()), web.observed.pins(&web.operations, &visitor.user));
+    // Those who look for trouble need each copy.
+    let names =
+        if search.show == Show::All { web.operations.names_and_trees(&visitor.user).await? } else { Vec::new() };
     let found = match found {
         // Show the page even if the index is not open yet. The pins appear once it is open.
         Err(error) if error.code == Code::Unavailable => Err(error),
@@ -55,7 +63,7 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
         h1 { (heading) }
         (filters(web, visitor, &search)?)
         @match &found {
-            Ok(reply) => { (results(visitor, &search, reply, after)) }
+            Ok(reply) => { (results(visitor, &search, reply, &names, after)) }
             Err(error) => {
                 p.notice { (sentence(&error.message)) " This page will list the pins as soon as they are available." }
             }
@@ -120,13 +128,13 @@ fn filters(web: &Web, visitor: &Visitor, search: &Search) -> Result<Markup> {
     })
 }
 
-fn results(visitor: &Visitor, search: &Search, reply: &SearchReply, after: &str) -> Markup {
+fn results(visitor: &Visitor, search: &Search, reply: &SearchReply, names: &[Name], after: &str) -> Markup {
     let (back, forward) = if search.order == Order::Newest { ("Newest", "Older") } else { ("First", "Next") };
     let first = format!("{ROOT}pins?{}", search.address());
     html! {
         @if reply.stale { p.soft role="status" { "Recent changes may be missing: this peer is still reading them." } }
         @if !reply.pins.is_empty() {
-            section.card { (table(&reply.pins, Timestamp::now())) }
+            section.card { (table(&reply.pins, names, Timestamp::now())) }
         } @else if !reply.next.is_empty() {
             p.empty { "No match so far. There are more pins to search." }
         } @else if !search.is_everything() {
@@ -147,7 +155,24 @@ fn results(visitor: &Visitor, search: &Search, reply: &SearchReply, after: &str)
     }
 }
 
-pub fn table(pins: &[FoundPin], now: Timestamp) -> Markup {
+/// The name that is the only owner of a pin, unless its versions are lists of other pins.
+fn name_of_version<'a>(found: &FoundPin, names: &'a [Name]) -> Option<&'a Name> {
+    let [owner] = &found.pin.as_ref()?.owners[..] else { return None };
+    names.iter().find(|name| holder(name).user == *owner && !name.versions.is_empty())
+}
+
+/// Each of `names` gets one row for all its versions: that of the current one, or else the first.
+pub fn table(pins: &[FoundPin], names: &[Name], now: Timestamp) -> Markup {
+    let mut rows: Vec<(&FoundPin, Option<&Name>)> = Vec::new();
+    for found in pins {
+        let name = name_of_version(found, names);
+        let is_current = name.zip(found.pin.as_ref()).is_some_and(|(name, pin)| pin.cid == current(name));
+        match rows.iter_mut().find(|(_, shown)| name.zip(*shown).is_some_and(|(one, other)| one.name == other.name)) {
+            Some(row) if is_current => row.0 = found,
+            Some(_) => {}
+            None => rows.push((found, name)),
+        }
+    }
     html! {
         table {
             thead {
@@ -161,12 +186,12 @@ pub fn table(pins: &[FoundPin], now: Timestamp) -> Markup {
                     th.number.wide scope="col" { "Changed" }
                 }
             }
-            tbody { @for pin in pins { (row(pin, now)) } }
+            tbody { @for (pin, name) in rows { (row(pin, name, now)) } }
         }
     }
 }
 
-fn row(found: &FoundPin, now: Timestamp) -> Markup {
+fn row(found: &FoundPin, folder: Option<&Name>, now: Timestamp) -> Markup {
     let pin = found.pin.clone().unwrap_or_default();
     let cid = cid_from_bytes(&pin.cid).map(|cid| cid.to_string()).unwrap_or_default();
     let name = label(&pin).to_owned();
@@ -177,10 +202,15 @@ fn row(found: &FoundPin, now: Timestamp) -> Markup {
     html! {
         tr id={ "pin-" (cid) } {
             th scope="row" {
-                a href={ (ROOT) "pins/" (cid) } {
-                    @if name.is_empty() { code { (short(&cid)) } } @else { (name) }
+                @if let Some(folder) = folder {
+                    (folder_icon()) a href=(page_to_open(folder)) { (folder.name) }
+                } @else {
+                    a href={ (ROOT) "pins/" (cid) } {
+                        @if name.is_empty() { code { (short(&cid)) } } @else { (name) }
+                    }
                 }
                 (privacy::lock(options.private()))
+                @if let Some(folder) = folder { " " a href=(page_of(&folder.name)) { small { "versions" } } }
             }
             td.wide { code.soft title=(cid) { (short(&cid)) } }
             td { (tag(tone, &copies)) }

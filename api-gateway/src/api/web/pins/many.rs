@@ -162,7 +162,7 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
         @if !shown.is_empty() {
             section.card {
                 h2 { @if shown.len() < MAX_SHOWN { "These pins" } @else { "The " (MAX_SHOWN) " newest pins" } }
-                (table(&shown, Timestamp::now()))
+                (table(&shown, &[], Timestamp::now()))
             }
         }
     };

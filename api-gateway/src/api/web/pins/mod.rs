@@ -3,6 +3,7 @@
 mod advice;
 mod change;
 mod copies;
+mod keeping;
 mod list;
 mod many;
 mod pin;

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use super::advice::advice;
 use super::copies::{label, status_of, wanted};
+use super::keeping::Keeping;
 use super::removed::{history, restore_button};
 use crate::api::web::Web;
 use crate::api::web::choices::{copies_field, expiry_field, name_field};
@@ -67,6 +68,10 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
     let name = entry.as_ref().map_or("", pin::label);
     let title = if name.is_empty() { short(&cid.to_string()) } else { name.to_owned() };
     let previous = previous_version(web, visitor, &cid, name).await;
+    let keeping = match &entry {
+        Some(pin) => Keeping::of(web, visitor, pin).await?,
+        None => Keeping::default(),
+    };
     let now = Timestamp::now();
     let is_complete = peers.iter().all(|peer| status_of(peer) == TrackerStatus::Pinned);
     let markup = html! {
@@ -76,9 +81,13 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
         @match &entry {
             Some(pin) => {
                 (situation(&wanted(Some(pin), &peers)))
+                (keeping.note())
                 div.columns {
                     (copies_card(&peers, &zones, &options, now))
-                    (details(web, visitor, &cid, pin, &peers, previous.as_deref(), now))
+                    section.card aria-labelledby="details" {
+                        (details(&cid, pin, previous.as_deref(), now))
+                        @if visitor.may(Permission::Pin) { (actions(web, visitor, &cid, pin, &peers, &keeping)) }
+                    }
                 }
             }
             None => {
@@ -265,14 +274,49 @@ fn received(peer: &PeerStatus, now: Timestamp) -> Markup {
     }
 }
 
-fn details(
+fn details(cid: &Cid, pin: &types::Pin, previous: Option<&str>, now: Timestamp) -> Markup {
+    let options = pin.options.clone().unwrap_or_default();
+    html! {
+        h2 id="details" { "Details" }
+        dl {
+            dt { "Size" }
+            dd { (pin_size(pin)) }
+            dt { "Readers" }
+            dd { @if is_private(pin) { "only after a login" } @else { "anybody" } }
+            dt { "Files" }
+            dd {
+                a href=(files_page(&cid.to_string())) { "Browse" }
+                @if let Some(previous) = previous { " · " a href=(changes_page(previous, &cid.to_string())) { "Changes" } }
+            }
+            @if !pin.file_name.is_empty() { dt { "Uploaded as" } dd { (pin.file_name) } }
+            dt { "Expires" }
+            dd {
+                @if options.expire_at_seconds == 0 { "never" }
+                @else { (time(Timestamp::from_seconds(options.expire_at_seconds), now)) }
+            }
+            @if !options.metadata.is_empty() {
+                dt { "Metadata" }
+                dd { @for entry in &options.metadata { code { (entry.key) "=" (entry.value) } " " } }
+            }
+            @if PinMode::of_depth(pin.max_depth) == PinMode::Direct {
+                dt { "Mode" }
+                dd { "a single block, without the blocks to which it links" }
+            }
+            @if pin.objects > 0 {
+                dt { "Needed by" }
+                dd { (count(pin.objects, "request")) " to the Pinning Service API" }
+            }
+        }
+    }
+}
+
+fn actions(
     web: &Web,
     visitor: &Visitor,
     cid: &Cid,
     pin: &types::Pin,
     peers: &[PeerStatus],
-    previous: Option<&str>,
-    now: Timestamp,
+    keeping: &Keeping,
 ) -> Markup {
     let options = pin.options.clone().unwrap_or_default();
     let path = format!("{ROOT}pins/{cid}");
@@ -283,74 +327,27 @@ fn details(
         requests.owners().find(|request| pinfold_common::model::privacy::is_own(request, requester.as_ref()));
     let factors = (options.replication_factor_min, options.replication_factor_max);
     html! {
-        section.card aria-labelledby="details" {
-            h2 id="details" { "Details" }
-            dl {
-                dt { "Size" }
-                dd { (pin_size(pin)) }
-                dt { "Readers" }
-                dd { @if is_private(pin) { "only after a login" } @else { "anybody" } }
-                dt { "Files" }
-                dd {
-                    a href=(files_page(&cid.to_string())) { "Browse" }
-                    @if let Some(previous) = previous { " · " a href=(changes_page(previous, &cid.to_string())) { "Changes" } }
-                }
-                @if !pin.file_name.is_empty() { dt { "Uploaded as" } dd { (pin.file_name) } }
-                dt { "Expires" }
-                dd {
-                    @if options.expire_at_seconds == 0 { "never" }
-                    @else { (time(Timestamp::from_seconds(options.expire_at_seconds), now)) }
-                }
-                @if !options.metadata.is_empty() {
-                    dt { "Metadata" }
-                    dd { @for entry in &options.metadata { code { (entry.key) "=" (entry.value) } " " } }
-                }
-                @if PinMode::of_depth(pin.max_depth) == PinMode::Direct {
-                    dt { "Mode" }
-                    dd { "a single block, without the blocks to which it links" }
-                }
-                @if pin.objects > 0 {
-                    dt { "Needed by" }
-                    dd { (count(pin.objects, "request")) " to the Pinning Service API" }
-                }
-            }
-            @if visitor.may(Permission::Pin) {
-                details id="change" data-keep {
-                    summary { "Change" }
-                    form.fields method="post" action={ (path) "/change" } {
-                        (token(visitor))
-                        (name_field(&options.name))
-                        (copies_field(Some(factors), members))
-                        (expiry_field(Some(&options)))
-                        button.primary { "Save" }
-                    }
-                }
-                div.actions {
-                    @if peers.iter().any(|peer| status_of(peer) != TrackerStatus::Pinned) {
-                        (button(visitor, &format!("{path}/retry"), "Retry now", "", &[]))
-                    }
-                    @if let Some(own) = own_request { (privacy::switch(visitor, &path, own.is_private())) }
-                    a.button.danger href={ (path) "/remove" } { "Unpin…" }
+        @if !keeping.is_only_version() {
+            details id="change" data-keep {
+                summary { "Change" }
+                form.fields method="post" action={ (path) "/change" } {
+                    (token(visitor))
+                    (name_field(&options.name))
+                    (copies_field(Some(factors), members))
+                    (expiry_field(Some(&options)))
+                    button.primary { "Save" }
                 }
             }
         }
-    }
-}
-
-/// Says what happens to the copies of a pin if this visitor unpins it. An administrator also unpins it for other users,
-/// but not for clients of the Pinning Service API.
-fn consequence_of_removal(pin: &types::Pin, visitor: &Visitor) -> &'static str {
-    let is_shared = pin.owners.iter().any(|owner| *owner != visitor.user.name());
-    match (is_shared, visitor.may(Permission::Admin)) {
-        _ if pin.objects > 0 => {
-            "The peers keep their copies, because the content is also pinned with the Pinning Service API."
+        div.actions {
+            @if peers.iter().any(|peer| status_of(peer) != TrackerStatus::Pinned) {
+                (button(visitor, &format!("{path}/retry"), "Retry now", "", &[]))
+            }
+            @if let Some(own) = own_request.filter(|_| !keeping.is_only_version()) {
+                (privacy::switch(visitor, &path, own.is_private()))
+            }
+            @if keeping.allows_unpin(visitor) { a.button.danger href={ (path) "/remove" } { "Unpin…" } }
         }
-        (true, false) => "The peers keep their copies, because other users have pinned the content too.",
-        (true, true) => {
-            "The peers remove their copies, even though other users have pinned the content too. You can restore the \
-             pin until they have deleted the content."
-        }
-        (false, _) => "The peers remove their copies. You can restore the pin until they have deleted the content.",
     }
 }
 
@@ -359,36 +356,19 @@ pub async fn show_removal(web: &Web, visitor: &Visitor, text: &str) -> Result<Co
     let cid = parse_cid(text)?;
     let entry = web.operations.get(&visitor.user, &cid, Consistency::Local).await?;
     let pin = crate::cluster::found(entry)?;
-    let consequence = consequence_of_removal(&pin, visitor);
+    let keeping = Keeping::of(web, visitor, &pin).await?;
     let name = pin.options.map(|options| options.name).filter(|name| !name.is_empty());
     let title = format!("Unpin {}?", name.unwrap_or_else(|| short(&cid.to_string())));
     let path = format!("{ROOT}pins/{cid}");
     let markup = html! {
         h1 { (title) }
         p.lead { code { (cid.to_string()) } }
-        p { (consequence) }
+        (keeping.note())
+        @if keeping.allows_unpin(visitor) { p { (keeping.consequence_of_removal(visitor)) } }
         div.actions {
-            (button(visitor, &format!("{path}/remove"), "Unpin", "danger", &[]))
+            @if keeping.allows_unpin(visitor) { (button(visitor, &format!("{path}/remove"), "Unpin", "danger", &[])) }
             a.button href=(path) { "Keep it" }
         }
     };
     Ok(Content { title, section: Section::Pins, pace: Pace::Never, markup })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::auth::User;
-
-    #[test]
-    fn an_administrator_is_told_that_a_pin_of_other_users_is_removed() {
-        let visitor = Visitor { user: User::Anyone, form_token: String::new(), host: String::new() };
-        let of = |owners: &[&str], objects: u64| {
-            let owners = owners.iter().map(|owner| (*owner).to_owned()).collect();
-            consequence_of_removal(&types::Pin { owners, objects, ..types::Pin::default() }, &visitor)
-        };
-        assert!(of(&[], 0).starts_with("The peers remove their copies."));
-        assert!(of(&["ann", "bob"], 0).starts_with("The peers remove their copies, even though other users"));
-        assert!(of(&["ann"], 1).starts_with("The peers keep their copies"));
-    }
 }
