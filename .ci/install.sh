@@ -17,7 +17,7 @@ mapfile -t missing < <(
   missing_packages cc=build-essential make=build-essential strace=strace nft=nftables ip=iproute2 mkfs.ext4=e2fsprogs \
     xfs_io=xfsprogs mount=mount chromium=chromium systemd-analyze=systemd promtool=prometheus \
     ansible-playbook=ansible-core faketime=faketime jq=jq curl=curl shellcheck=shellcheck \
-    miniupnpd=miniupnpd-nftables nginx=nginx
+    miniupnpd=miniupnpd-nftables nginx=nginx litmus=litmus fusermount3=fuse3
   python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv
 )
 if [ ${#missing[@]} -gt 0 ]; then
@@ -30,7 +30,7 @@ fi
 has_node() { "$1" -e 'process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)' 2>/dev/null; }
 mapfile -t missing < <(
   missing_packages cargo-deny=cargo-deny actionlint=actionlint kubectl=kubernetes-client ipfs=kubo \
-    weed=seaweedfs go=go docker-compose=docker-compose caddy=caddy traefik=traefik
+    weed=seaweedfs go=go docker-compose=docker-compose caddy=caddy traefik=traefik rclone=rclone
   has_node node || has_node "$tools/bin/node" || echo nodejs=22
   [ -z "${PINFOLD_CHAOS:-}" ] || missing_packages kube-apiserver=kubernetes-server=1.34 etcd=etcd
 )

@@ -4,7 +4,7 @@
 # shellcheck source=lib.sh
 source "$(dirname "$0")/lib.sh"
 PATH=$PATH:/usr/sbin
-need caddy curl ip jq nginx openssl traefik unshare
+need caddy curl ip jq nginx openssl rclone traefik unshare
 [ "$(id -u)" = 0 ] || skip "root"
 if [ "${1:-}" != --inside ]; then
   work=$(mktemp -d)
@@ -106,6 +106,15 @@ check_ctl() {
   grep -q quota out
 }
 
+check_webdav() {
+  remote() { rclone --retries 1 --ca-cert fullchain.pem "$@" > out 2>&1; }
+  new_file 3000000
+  remote sync site pinfold:files
+  remote moveto pinfold:files/file 'pinfold:files/a & b'
+  remote sync site pinfold:files
+  remote check --download site pinfold:files
+}
+
 # nginx ends its connection several times meanwhile.
 check_many_requests() {
   local number
@@ -146,6 +155,7 @@ for user in admin:admin bob:pin reader:read nginx:read caddy:read traefik:read; 
 done
 near_ctl user set bob --quota 100kB > out 2>&1
 if is_open; then fail "the finding outlasts the first user"; fi
+rclone config create pinfold webdav url=$api/dav vendor=rclone user=admin pass=password-admin > out
 check_many_requests
 stop "$proxy"
 
@@ -154,6 +164,7 @@ for name in nginx caddy traefik; do
   start_proxy $name
   check_http
   check_ctl
+  check_webdav
   check_deployed_settings $name
   stop "$proxy"
 done
@@ -168,6 +179,7 @@ for name in nginx caddy traefik; do
   start_proxy $name
   check_http
   check_ctl
+  check_webdav
   stop "$proxy"
 done
 

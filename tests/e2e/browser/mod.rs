@@ -1,5 +1,6 @@
 //! Tests what a malicious web page can do in the browser of a user who has access to a peer.
 
+mod files;
 mod folder;
 mod generators;
 mod names;

@@ -42,7 +42,7 @@ async fn a_folder_is_dropped_on_a_name_and_rolled_back() {
     person.tab.click("Browse the files").await;
     person.tab.wait_for_text("index.html").await;
     person.look("files").await;
-    person.tab.click("pages/").await;
+    person.tab.click("pages").await;
     person.tab.wait_for_text("about.html").await;
     person.open("names/blog").await;
     person.tab.click("Go back").await;

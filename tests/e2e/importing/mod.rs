@@ -112,7 +112,20 @@ async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
     assert!(notes.contains("--files") && notes.contains("IPNS keys (self, blog)"), "{notes}");
     embedded.ctl_prints(0, &["import", "kubo", "--files", &old.api]).await;
     assert_eq!(embedded.ctl_prints(0, &["cat", &mutable]).await, "only in the mutable files");
+
+    // Kubo has only the first block of one file.
+    std::fs::write(&file, content::bytes(78, 600_000)).unwrap();
+    let partial = ipfs(&["add", "-Q", "--pin=false", file.to_str().unwrap()]);
+    ipfs(&["block", "rm", ipfs(&["refs", &partial]).lines().last().unwrap()]);
+    ipfs(&["files", "cp", "--parents", &format!("/ipfs/{partial}"), "/album/partial"]);
+    ipfs(&["files", "cp", "/photo", "/album/whole"]);
+    let (code, _, notes) = embedded.run_ctl(0, &["import", "kubo", "--into-files", &old.api]).await;
+    assert!(code == 1 && notes.contains("left out /album/partial"), "{notes}");
     drop(old);
+    let tree = crate::proxy::as_kubo::Rpc(&embedded, crate::users::ANN);
+    for path in ["/photo", "/album/whole"] {
+        assert_eq!(tree.ok(&format!("files/read?arg={path}")).await.text(), "only in the mutable files");
+    }
     let copied = embedded.rest(0).allocations().await;
     assert_eq!((copied[&named].name.as_str(), copied[&single].mode.as_str()), ("photos", "direct"));
     for cid in [&named, &single] {

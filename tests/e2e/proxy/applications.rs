@@ -60,6 +60,35 @@ const REQUESTS: &[(&str, &str)] = &[
         "<block/put block/rm?arg={last} block/rm?arg={last} block/rm?arg={last}&force=true <add block/rm?arg={last}
          routing/provide?arg={absent}",
     ),
+    (
+        "IPFS Companion",
+        "<add?pin=false&wrap-with-directory=true files/mkdir?arg=/imports/today&parents=true
+         files/cp?arg=/ipfs/{last}/f&arg=/imports/today/f files/cp?arg=/ipfs/{file}&arg=/imports/today/foreign
+         files/stat?arg=/imports/today&hash=true",
+    ),
+    (
+        "Distributed Press",
+        "<<add?pin=false&cid-version=1 files/rm?arg=/press/site&recursive=true
+         files/cp?arg=/ipfs/{last}&arg=/press/site&parents=true&flush=true&cid-version=1 files/stat?arg=/press/site
+         files/rm?arg=/press/site&recursive=true !files/stat?arg=/press/site",
+    ),
+    (
+        "ipfs-sync",
+        "<add?pin=false&quieter=true files/mkdir?arg=/ipfs-sync/a&parents=true files/rm?arg=/ipfs-sync/a/f&force=true
+         files/cp?arg=/ipfs/{last}&arg=/ipfs-sync/a/f files/rm?arg=/ipfs-sync/a/f&force=true
+         files/cp?arg=/ipfs/{file}&arg=/ipfs-sync/a/f files/stat?hash=true&arg=/ipfs-sync/a",
+    ),
+    (
+        "SimplePage",
+        "!files/stat?arg=/spg files/mkdir?arg=/spg&parents=true <files/write?arg=/spg/a/b&create=true&truncate=true&parents=true
+         files/read?arg=/spg/a/b files/ls?arg=/spg/a files/rm?arg=/spg/a/b
+         files/cp?arg=/ipfs/{folder}&arg=/spg/c/d&parents=true files/stat?arg=/spg",
+    ),
+    (
+        "the Files page of the web UI",
+        "<add?pin=false files/cp?arg=/ipfs/{last}&arg=/upload files/mkdir?arg=/new&parents=true files/mv?arg=/upload&arg=/new/f
+         files/stat?arg=/new files/rm?arg=/new&recursive=true",
+    ),
     ("the image of Kubo", "?dag/stat?arg=/ipfs/QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn"),
     (
         "paths",

@@ -11,7 +11,7 @@ use crate::kubo::daemon::{self, Daemon};
 
 /// The addresses of Kubo and of the peer, and the differences between their answers.
 pub(super) struct Pair {
-    sides: [String; 2],
+    pub(super) sides: [String; 2],
     differences: Vec<String>,
 }
 

@@ -4,6 +4,7 @@
 mod applications;
 pub mod as_kubo;
 mod differential;
+mod mutable_files;
 mod namesakes;
 mod unpinned;
 

@@ -1,5 +1,9 @@
 //! Changes single files of names, with `ctl files` and over gRPC.
 
+mod pruning;
+mod trees;
+mod webdav;
+
 use std::path::Path;
 
 use ctl::local::cluster::Ipfs;
@@ -13,6 +17,7 @@ use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
+use rustix::process::Signal;
 use serde_json::Value;
 use tonic::transport::Channel;
 
@@ -297,4 +302,26 @@ async fn a_cluster_with_kubo_refuses_edits() {
     let cluster = TestCluster::start_with(1, Ipfs::StartKubo, Vec::new()).await;
     assert!(refusal(&cluster, &["files", "mkdir", "--public", "photos"]).await.contains("Kubo"));
     assert_eq!(cluster.rest(0).get("/names/photos").await.status, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edit_does_not_wait_for_a_frozen_holder() {
+    let cluster = TestCluster::start(3).await;
+    cluster.ctl_prints(0, &["files", "mkdir", "shared"]).await;
+    cluster.ctl_prints(0, &["name", "set", "shared", "--replication=2"]).await;
+    let root = cid_of(&cluster.ctl_json(0, &["files", "mkdir", "shared/first"]).await);
+    let file = add(&cluster, &[1], &[]).await;
+    cluster.settle().await;
+    let holders = cluster.rest(0).allocations().await.remove(&root).unwrap().allocations.unwrap();
+    let frozen = cluster.index_of(&holders[0].parse().unwrap());
+    let connector = cluster.peer(frozen).service(ServiceKind::Connector).unwrap();
+
+    let other = (frozen + 1) % 3;
+    // A new connection to a frozen peer would fail by itself.
+    cluster.ctl_prints(other, &["files", "cp", &file, "shared/early"]).await;
+
+    connector.signal(Signal::STOP).unwrap();
+    cluster.ctl_prints(other, &["files", "cp", &file, "shared/late"]).await;
+    connector.signal(Signal::CONT).unwrap();
+    assert!(cluster.ctl_prints(frozen, &["ls", "shared"]).await.contains("late"));
 }
