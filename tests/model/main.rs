@@ -3,6 +3,7 @@
 
 mod checks;
 mod driver;
+mod edits;
 mod effects;
 mod expectations;
 mod files;
