@@ -137,6 +137,8 @@ enum Part {
     HardDisk,
     /// Separate small uploads, beside Kubo and Garage
     Uploads,
+    /// Small edits, beside separate uploads and Kubo's mutable files, and in a name of a million files
+    Edits,
     /// The upload, the copy and the first read of a large file, beside Kubo
     LargeFile,
     /// The upload, the copy and the collection of 500,000 small blocks, beside the results of `--baseline`

@@ -1,6 +1,7 @@
 //! The default parts: what a user of Kubo, Garage or IPFS Cluster would compare. Both sides of each row run in turns.
 
 mod disk_model;
+mod edits;
 mod garage;
 mod growth;
 mod hard_disk;
@@ -23,8 +24,16 @@ use crate::report::Report;
 use crate::rest::BenchError;
 use crate::{Arguments, Part};
 
-pub const PARTS: [Part; 7] =
-    [Part::HardDisk, Part::Uploads, Part::LargeFile, Part::SmallBlocks, Part::Accepted, Part::Idle, Part::Growth];
+pub const PARTS: [Part; 8] = [
+    Part::HardDisk,
+    Part::Uploads,
+    Part::Edits,
+    Part::LargeFile,
+    Part::SmallBlocks,
+    Part::Accepted,
+    Part::Idle,
+    Part::Growth,
+];
 /// Each figure is the median of this many rounds.
 const ROUNDS: usize = 3;
 
@@ -36,6 +45,7 @@ pub async fn run(report: &mut Report, arguments: &Arguments) -> Result<(), Bench
         match part {
             Part::HardDisk => hard_disk::run(&mut table, folder).await?,
             Part::Uploads => uploads::run(&mut table, folder, arguments.seconds).await?,
+            Part::Edits => edits::run(&mut table, folder, arguments.seconds).await?,
             Part::LargeFile => transfers::large_file(&mut table, folder, arguments.add_kubo_mib).await?,
             Part::SmallBlocks => transfers::small_blocks(&mut table).await?,
             Part::Accepted => pins::accepted(&mut table, folder, arguments.seconds).await?,
