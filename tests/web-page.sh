@@ -7,8 +7,9 @@ command -v chromium >/dev/null || { echo "chromium is not on the PATH" >&2; exit
 folder=${FOLDER:-$(mktemp -d)}
 mkdir -p "$folder" docs/images
 make build
-PINFOLD_PICTURES=$(realpath "$folder") cargo test --locked --workspace --test e2e -- people_do_their_five_jobs_on_the_web_page
+PINFOLD_PICTURES=$(realpath "$folder") cargo test --locked --workspace --test e2e -- people_do_their_five_jobs browser::files
 cp "$folder/peer-away-1240-light.webp" docs/images/overview.webp
 cp "$folder/peer-away-390-dark.webp" docs/images/phone.webp
 cp "$folder/pin-1240-light.webp" docs/images/pin.webp
+cp "$folder/folder-1240-light.webp" docs/images/folder.webp
 [ -n "${FOLDER:-}" ] || rm -r "$folder"

@@ -212,7 +212,7 @@ fn selection_bar(opened: &Opened<'_>, rows: &[(Bytes, Found)]) -> Markup {
                 (hidden("version", &number.to_string()))
                 button.primary name="action" value="restore" { "Bring back" }
             } @else {
-                input name="to" list="folders" aria-label="Folder to move to" placeholder="Folder, such as /best" autocomplete="off";
+                input name="to" list="folders" aria-label="Folder to move to" placeholder="To /folder" autocomplete="off";
                 datalist id="folders" { @for folder in above.chain(below) { option value={ "/" (path_value(&folder)) } {} } }
                 button name="action" value="move" { "Move" }
                 button.danger name="action" value="delete" data-confirm="Delete the selected entries?" { "Delete" }
