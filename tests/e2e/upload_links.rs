@@ -213,3 +213,19 @@ async fn a_slow_attempt_gets_the_answer_of_a_faster_one_and_brings_no_pin_back()
 
     assert_eq!(send(&cluster, BOB, &format!("GET /allocations/{cid}?consistent=true")).await.status, 404);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receiver_that_the_pin_leaves_out_serves_nothing_after_its_removal() {
+    let cluster = users::start(2).await;
+    let mut cid = String::new();
+    // The second upload changes nothing about the pin.
+    for peer in 0..2 {
+        let terms = format!("max-size=9&replication=1&user-allocations={}", cluster.peer(peer).peer_id);
+        cid = cid_of(&upload(&cluster, peer, &issue(&cluster, BOB, &terms).await, b"twice").await);
+    }
+    let gateway = cluster.port(1, "ipfs.gateway");
+    let status = || async { Request::line(&format!("GET /ipfs/{cid}")).send(&gateway).await.unwrap().status };
+    assert_eq!(status().await, 200);
+    assert_eq!(send(&cluster, BOB, &format!("DELETE /pins/{cid}")).await.status, 200);
+    eventually("the end of the hold", || async { (status().await != 200).then_some(()) }).await;
+}

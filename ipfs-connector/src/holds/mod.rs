@@ -181,6 +181,13 @@ impl Holds {
         self.table.update(waiting.map(|hold| Hold { stage: Stage::Pinned, number: index, ..hold }).collect()).await
     }
 
+    /// Records that the pins of an upload, which exist from this log index on, leave this peer out. The hold goes on
+    /// waiting, because their holders may still need its blocks.
+    pub async fn set_spare(&self, id: u64, index: u64) -> Result<()> {
+        let waiting = self.table.get(&[id]).await?.into_iter().filter(|hold| hold.stage == Stage::Waiting);
+        self.table.update(waiting.map(|hold| Hold { number: index, ..hold }).collect()).await
+    }
+
     /// A gateway may fail before it says what has become of an upload. Its pin may be one that this peer has not heard
     /// of, so the hold ends only if the tracker is known to be up to date. After an import or a restore of the pinset, the
     /// log may never reach the index that a hold has recorded.
@@ -199,19 +206,19 @@ impl Holds {
         Ok(())
     }
 
-    /// A crash can cost the news that an upload has got its pin. Its hold must not keep the content public for an hour
-    /// after that pin has been removed.
+    /// A waiting hold must not keep content public for an hour after its pin has been removed. Either the pin has left
+    /// this peer out, or a crash has cost the news that the upload has got it.
     async fn end_removed(&self) -> Result<()> {
+        let may_have_missed_news =
+            |hold: &Hold| hold.since <= self.started_at && self.table.age(hold) >= PINNING_SECONDS;
         let mut pages = self.table.pages(Stage::Waiting);
         while let Some(mut page) = pages.next().await? {
-            page.retain(|hold| hold.since <= self.started_at && self.table.age(hold) >= PINNING_SECONDS);
-            if page.is_empty() || !self.tracker.catch_up().await {
+            page.retain(|hold| !edits::is_of_edit(hold) && (is_spare(hold) || may_have_missed_news(hold)));
+            if !page.is_empty() && !self.tracker.catch_up().await {
                 break;
             }
-            for hold in page.into_iter().filter(|hold| !edits::is_of_edit(hold)) {
-                if let [root] = parse_cids(&hold.note)[..]
-                    && self.is_removed(&root).await?
-                {
+            for hold in page {
+                if self.has_lost_its_pins(&hold).await? {
                     self.table.end(&[hold.id], Release::Unpinned).await?;
                 }
             }
@@ -219,10 +226,16 @@ impl Holds {
         Ok(())
     }
 
-    async fn is_removed(&self, root: &Cid) -> Result<bool> {
-        if !self.tracker.store.get(&CidBytes::from_parsed(&[*root])).await?.is_empty() {
+    async fn has_lost_its_pins(&self, hold: &Hold) -> Result<bool> {
+        let position = *self.tracker.store.position().borrow();
+        let roots = parse_cids(&hold.note);
+        if !self.tracker.store.get(&CidBytes::from_parsed(&roots)).await?.is_empty() {
             return Ok(false);
         }
+        if is_spare(hold) {
+            return Ok(hold.number <= position);
+        }
+        let [root] = roots[..] else { return Ok(false) };
         let request = RemovalsCall { selection: Some(Selection::Cid(root.to_bytes())), ..RemovalsCall::default() };
         let mut pinset = PinsClient::new(self.tracker.consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
         Ok(!call("list the removed pins", CALL_DEADLINE, pinset.removals(request)).await?.removals.is_empty())
@@ -247,4 +260,9 @@ impl Holds {
         }
         Ok(())
     }
+}
+
+/// Whether [`Holds::set_spare`] has been called for this waiting hold.
+fn is_spare(hold: &Hold) -> bool {
+    hold.number != 0
 }

@@ -240,6 +240,8 @@ impl Uploads {
             let is_awaited = news.is_refused || !news.upload.is_empty();
             let delay = if is_awaited { Duration::ZERO } else { PIN_TIME };
             self.holds.set_pinned(news.hold, news.index, delay).await?;
+        } else if news.spare_hold != 0 {
+            self.holds.set_spare(news.spare_hold, news.index).await?;
         }
         self.retry(news.cids).await;
         Ok(self.end(&news.upload).await?)

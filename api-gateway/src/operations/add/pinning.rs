@@ -105,12 +105,16 @@ impl Pinning<'_> {
         let Results { index, failed, mut holders, left_out } = results;
         holders.extend(self.receivers.iter().map(|receiver| receiver.peer));
         let roots: Vec<Vec<u8>> = others.iter().chain([&last]).map(Cid::to_bytes).collect();
-        // A pin may leave out a receiver. Its hold then protects the blocks until it expires.
-        let hold = |peer: &PeerId| {
-            let receiver = self.receivers.iter().find(|receiver| receiver.peer == *peer && !left_out.contains(peer));
-            receiver.map_or(0, |receiver| receiver.hold)
+        let news = |peer: &PeerId| {
+            let news = PinnedCall { index, upload: self.upload_key.to_vec(), ..PinnedCall::default() };
+            match self.receivers.iter().find(|receiver| receiver.peer == *peer) {
+                // Its hold goes on protecting the blocks, which the holders may not have yet.
+                Some(receiver) if left_out.contains(peer) => PinnedCall { spare_hold: receiver.hold, ..news },
+                Some(receiver) => PinnedCall { hold: receiver.hold, ..news },
+                None => news,
+            }
         };
-        join_all(holders.iter().map(|peer| self.report(*peer, &roots, index, hold(peer)))).await;
+        join_all(holders.iter().map(|peer| self.report(*peer, &roots, news(peer)))).await;
         Ok(Outcome { pin: pinned.pin, index, failed })
     }
 
@@ -190,10 +194,9 @@ impl Pinning<'_> {
     }
 
     /// Tells a peer that the roots are pinned. If that fails, its hold expires, and its pins wait for their next attempt.
-    async fn report(&self, peer: PeerId, roots: &[Vec<u8>], index: u64, hold: u64) {
+    async fn report(&self, peer: PeerId, roots: &[Vec<u8>], news: PinnedCall) {
         for cids in roots.chunks(ROOTS_PER_REPORT) {
-            let report =
-                PinnedCall { cids: cids.to_vec(), index, hold, upload: self.upload_key.to_vec(), is_refused: false };
+            let report = PinnedCall { cids: cids.to_vec(), ..news.clone() };
             if let Err(error) = self.target.report_pinned(peer, report).await {
                 tracing::debug!(%peer, %error, "cannot report that an upload is pinned");
                 return;

@@ -295,7 +295,7 @@ pub(super) async fn refuse(target: &dyn Target, receivers: &[Receiver], roots: &
     let cids: Vec<Vec<u8>> = roots.iter().take(ROOTS_PER_REPORT).cloned().collect();
     let tell = async |receiver: &Receiver| {
         let report =
-            PinnedCall { cids: cids.clone(), index, hold: receiver.hold, upload: Vec::new(), is_refused: true };
+            PinnedCall { cids: cids.clone(), index, hold: receiver.hold, is_refused: true, ..PinnedCall::default() };
         if let Err(error) = target.report_pinned(receiver.peer, report).await {
             tracing::debug!(peer = %receiver.peer, %error, "cannot report that an upload is refused");
         }

@@ -236,7 +236,7 @@ impl Target for Cluster {
 async fn send_report(mut blocks: BlocksClient<Channel>, report: PinnedCall) -> Result<()> {
     const WHAT: &str = "report the pins of an upload";
     let reported = call(WHAT, REPORT_DEADLINE, blocks.pinned(traced(report.clone()))).await;
-    if reported.is_err() && report.hold != 0 {
+    if reported.is_err() && (report.hold != 0 || report.spare_hold != 0) {
         // Otherwise, the peer serves the content for an hour, even if it is refused or unpinned.
         tokio::spawn(async move {
             for _ in 0..LATE_REPORTS {
