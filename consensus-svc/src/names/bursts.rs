@@ -11,9 +11,11 @@ use super::publishing::next_number;
 use super::records::next_sequence;
 use super::settings::MAX_VERSIONS;
 
-/// A burst ends after this time without an edit, or after the shorter one if the next edit destroys something.
+/// A burst ends after this time without an edit.
 const QUIET_SECONDS: u64 = 600;
-const QUIET_SECONDS_BEFORE_LOSS: u64 = 60;
+/// After a pause of this length, a burst ends before the first edit that destroys something. Others may come in between,
+/// because a sync uploads first, and deletes afterwards.
+const PAUSE_SECONDS: u64 = 60;
 const MAX_BURST_SECONDS: u64 = 24 * 3600;
 /// Time for which the version of an edited name stays after it has been replaced.
 const KEPT_SECONDS: i64 = 7 * 24 * 3600;
@@ -56,6 +58,7 @@ pub fn commit(name: &mut Name, edit: &CommitEdit, user: &str, now: Timestamp) ->
             begun_seconds: continued.map_or(now.seconds, |burst| burst.begun_seconds),
             is_closed: false,
             is_estimated: true,
+            has_paused: continued.is_some_and(|burst| has_paused(&burst, &before, now)),
         }),
         shape: before.shape.or_else(|| edit.shape.clone()),
         ..NameVersion::default()
@@ -74,10 +77,15 @@ pub fn commit(name: &mut Name, edit: &CommitEdit, user: &str, now: Timestamp) ->
 }
 
 fn continues(burst: &Burst, version: &NameVersion, edit: &CommitEdit, now: Timestamp) -> bool {
-    let max_quiet = if edit.destroys { QUIET_SECONDS_BEFORE_LOSS } else { QUIET_SECONDS };
-    !burst.is_closed
-        && now.seconds.abs_diff(seconds(version)) < max_quiet
-        && now.seconds.abs_diff(burst.begun_seconds) < MAX_BURST_SECONDS
+    let has_ended = burst.is_closed
+        || now.seconds.abs_diff(seconds(version)) >= QUIET_SECONDS
+        || now.seconds.abs_diff(burst.begun_seconds) >= MAX_BURST_SECONDS
+        || (edit.destroys && has_paused(burst, version, now));
+    !has_ended
+}
+
+fn has_paused(burst: &Burst, version: &NameVersion, now: Timestamp) -> bool {
+    burst.has_paused || now.seconds.abs_diff(seconds(version)) >= PAUSE_SECONDS
 }
 
 fn seconds(version: &NameVersion) -> i64 {
@@ -156,6 +164,8 @@ mod tests {
     fn a_burst_ends_after_a_pause_or_a_day_and_before_a_loss() {
         assert_eq!(kept(&edited([1, 500, 1099, 1699])), [1099, 1699]);
         assert_eq!(kept(&edited([1, -60, -120, -130, 600])), [60, 600]);
+        // A sync uploads first, and deletes afterwards.
+        assert_eq!(kept(&edited([1, 90, 91, -92, -93])), [91, 93]);
         assert_eq!(kept(&edited((1..=200).map(|step| step * 500))), [86_500, 100_000]);
 
         let name = edited([1, 2, 1000, 1001]);
