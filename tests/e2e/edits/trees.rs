@@ -65,3 +65,14 @@ async fn a_tree_comes_back_from_a_backup() {
     write(&client, "/a/later", "added").await;
     assert_eq!(client.ok("files/read?arg=/a/note").await.text(), "saved");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_added_to_a_private_tree_is_private() {
+    let cluster = TestCluster::start(1).await;
+    let client = Rpc(&cluster, ANN);
+    client.ok("files/mkdir?arg=/a").await;
+    cluster.ctl_prints(0, &["name", "set", "_", "--private"]).await;
+    let pinned = client.add("to-files=/a/pinned", 1, 1000).await.unwrap();
+    let unpinned = client.add("to-files=/a/unpinned&pin=false", 2, 1000).await.unwrap();
+    assert_hidden(&cluster, &[pinned, unpinned]).await;
+}

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use ipfs_unixfs::edit::{Change, IfExists, MAX_CHANGES, Target, path_text};
+use pinfold_common::model::pin::Privacy;
 use pinfold_common::{Cid, Error, Result};
 
 use super::{Place, failure, in_kubos_words, to};
@@ -34,6 +35,9 @@ impl Call<'_> {
         let folder = if place.is_folder { &place.path[..] } else { &place.path[..place.path.len() - 1] };
         if !tree.find(folder).await?.is_some_and(|found| found.is_folder()) {
             return Err(failure(format!("to-files: MFS directory {:?} does not exist", path_text(folder))));
+        }
+        if tree.name.private {
+            params.pin.privacy.get_or_insert(Privacy::Private);
         }
         // The events name the entries.
         params.reports.silent = false;
