@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use ipfs_unixfs::Verified;
 use pinfold_common::ids::{Cid, cid_from_bytes};
 use pinfold_common::model::names::{holding_name, pinned};
 use pinfold_common::model::peerset::{PeerInfo, PeerState};
@@ -216,7 +217,7 @@ impl Operations {
 
     /// Names a public request for the same CID, or a public pin that contains it.
     async fn why_public(&self, viewer: &Viewer, pin: &Pin) -> Option<String> {
-        let cid = cid_from_bytes(&pin.cid).ok()?;
+        let cid = cid_from_bytes(&pin.cid).ok().filter(|cid| !Verified::has_no_content(cid))?;
         let what = if privacy::exposure(pin) == Exposure::Root { "Its first block" } else { "It" };
         if let Some(public) = Requests::without_labels(pin).0.iter().find(|request| !request.is_private()) {
             let whose = match (holding_name(public.owner.as_str()), public.owner.as_str()) {

@@ -87,16 +87,14 @@ impl Operations {
 
         let NewFile { to, before: mut changes, shape } = file;
         let (target, blocks) = if start.len() <= MAX_CARRIED_BYTES {
-            let (target, blocks) = small_file(&shape, start.into())?;
-            self.check_not_private(user, name, target.cid).await?;
-            (target, blocks)
+            small_file(&shape, start.into())?
         } else {
             let params = AddParams { shape, ..self.params_for_edit(user, name).await? };
             let data = stream::iter([Ok(memory.for_data(start.into()))]).chain(data);
             (Target { cid: self.upload_file(user, params, data).await?, dag_bytes: 0 }, Vec::new())
         };
         changes.push(Change::Put { target, to });
-        self.edit(user, Edit { blocks, ..Edit::of(&name.name, changes) }).await?;
+        self.edit(user, Edit { blocks, ..Edit::of_sent(&name.name, changes) }).await?;
         Ok(target.cid)
     }
 

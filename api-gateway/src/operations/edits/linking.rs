@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use ipfs_unixfs::content::{load, read_block};
 use ipfs_unixfs::edit::Change;
-use ipfs_unixfs::{Entity, EntityKind, codec, dag_pb_links, inline_data};
+use ipfs_unixfs::{Entity, EntityKind, Verified, codec, dag_pb_links, inline_data};
 use pinfold_common::model::names::part_holder;
 use pinfold_common::model::pin::{PinOptions, PinRequest, Privacy};
 use pinfold_common::model::reservation::{hash_for_edit, identify};
@@ -87,7 +87,7 @@ impl Operations {
     }
 
     /// Fails if this content would become public by omission. Several files arrive as one folder, so its entries count too.
-    pub(super) async fn check_not_private(&self, user: &User, name: &Name, cid: Cid) -> Result<()> {
+    async fn check_not_private(&self, user: &User, name: &Name, cid: Cid) -> Result<()> {
         if name.private || !self.has_had_private() {
             return Ok(());
         }
@@ -100,7 +100,7 @@ impl Operations {
         let (requester, upload) = (user.requester(), self.upload_for_edit(user, cid));
         let requester = requester.as_ref();
         let check = |cid: Cid| async move {
-            if !self.is_private_for(requester, &cid, Some(upload)).await? {
+            if Verified::has_no_content(&cid) || !self.is_private_for(requester, &cid, Some(upload)).await? {
                 return Ok(());
             }
             let label = &name.name;

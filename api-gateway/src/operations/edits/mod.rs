@@ -47,6 +47,11 @@ impl Edit {
         Edit { name: name.to_owned(), changes, ..Edit::default() }
     }
 
+    /// For content whose bytes have come with the request. It has the privacy of the name, whoever else keeps the same.
+    pub fn of_sent(name: &str, changes: Vec<Change>) -> Edit {
+        Edit { is_public: true, ..Edit::of(name, changes) }
+    }
+
     /// Makes a private name that keeps times, unless it exists.
     pub fn creating(name: &str) -> Edit {
         Edit { creates_name: true, ..Edit::of(name, Vec::new()) }

@@ -54,7 +54,7 @@ pub async fn upload(web: &Arc<Web>, visitor: &Visitor, label: &str, head: &Reque
     };
     let cid = receive(web, visitor, head.headers(), body, params)?.root().await?;
     let change = Change::Put { target: Target { cid, dag_bytes: 0 }, to: to(folder.clone(), IfExists::Merge) };
-    web.operations.edit(&visitor.user, Edit::of(label, vec![change])).await?;
+    web.operations.edit(&visitor.user, Edit::of_sent(label, vec![change])).await?;
     Ok(back_to(label, &folder, "files-added"))
 }
 
