@@ -49,6 +49,12 @@ rclone check --download photos pinfold:photos > out 2>&1
 if rclone purge --retries 1 pinfold:photos > out 2>&1; then fail "a name was removed"; fi
 grep -q 'ctl name rm' out
 
+ctl --config cluster/peer0 user set ann --quota 8MB > out 2>&1
+head -c 9000000 /dev/urandom > too-large
+if rclone copyto --retries 1 too-large pinfold:photos/notes.txt > out 2>&1; then fail "the quota has no effect"; fi
+rclone check --download photos pinfold:photos > out 2>&1
+ctl --config cluster/peer0 user set ann --quota 1GB > out 2>&1
+
 [ -c /dev/fuse ] || skip /dev/fuse
 say "rclone mount"
 mkdir mounted

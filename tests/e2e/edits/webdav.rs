@@ -114,6 +114,8 @@ async fn an_interrupted_or_outdated_put_changes_nothing() {
 
     dav.expect(412, "PUT notes/a", &[("If-Match", first)], b"third").await;
     dav.expect(412, "PUT notes/a", &[("If-None-Match", "*")], b"third").await;
+    dav.expect(412, "PUT notes/a", &[("If", &format!("(<opaquelocktoken:1> [{first}])"))], b"third").await;
+    dav.expect(412, "PUT notes/a", &[("If-Unmodified-Since", "Sun, 09 Sep 2001 01:46:40 GMT")], b"third").await;
     dav.expect(412, "DELETE notes/a", &[("If-Match", first)], b"").await;
     dav.expect(400, "PUT notes/a", &[("X-Expected-Entity-Length", "9")], b"third").await;
     let address = &cluster.peer(0).api;
@@ -128,8 +130,11 @@ async fn an_interrupted_or_outdated_put_changes_nothing() {
             assert!(!answer.starts_with(b"HTTP/1.1 2"), "{}", String::from_utf8_lossy(&answer));
         }
     }
+    // This is how rclone cleans up after a failure.
+    dav.expect(409, "DELETE notes/a", &[], b"").await;
     cluster.settle().await;
     assert_eq!(root_of(&cluster, "notes").await, before);
+    dav.expect(204, "DELETE notes/a", &[], b"").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -175,4 +180,33 @@ async fn tenants_have_only_their_own_names_within_their_quota() {
     ann.expect(201, "MOVE of-eve/own", &[("Destination", "/dav/of-bob/gift")], b"").await;
     assert_eq!(bob.expect(200, "GET of-bob/gift", &[], b"").await.text(), "own");
     ann.expect(404, "GET of-eve/own", &[], b"").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_files_can_be_sent_to_a_private_and_a_public_name() {
+    let cluster = TestCluster::start(1).await;
+    let dav = Dav(&cluster, ANN);
+    cluster.ctl_prints(0, &["files", "mkdir", "--public", "open"]).await;
+    dav.expect(201, "MKCOL papers", &[], b"").await;
+    for name in ["papers", "open"] {
+        for bytes in [0, 10, 300_000] {
+            dav.expect(201, &format!("PUT {name}/{bytes}"), &[("X-OC-Mtime", "-86400")], &content::bytes(1, bytes))
+                .await;
+        }
+    }
+    assert_eq!(dav.list("open").await.matches("Wed, 31 Dec 1969 00:00:00 GMT").count(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_of_a_single_file_can_only_be_read() {
+    let (cluster, local) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let dav = Dav(&cluster, ANN);
+    cluster.ctl_prints(0, &["publish", "single", &super::write(local.path(), "file", "text")]).await;
+    dav.expect(201, "MKCOL notes", &[], b"").await;
+    assert_eq!(dav.expect(200, "GET single/single", &[], b"").await.text(), "text");
+    for line in ["MOVE single/single", "DELETE single/single", "PUT single/other", "MKCOL single/other"] {
+        let said = dav.expect(403, line, &[("Destination", "/dav/notes/moved")], b"").await.text();
+        assert!(said.contains("a single file"), "{line}: {said}");
+    }
+    dav.expect(201, "COPY single/single", &[("Destination", "/dav/notes/moved"), ("Overwrite", "F")], b"").await;
 }

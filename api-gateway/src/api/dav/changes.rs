@@ -14,6 +14,7 @@ use pinfold_proto::types::Name;
 
 use super::Call;
 use super::conditions::etag;
+use super::failed_puts::FailedPuts;
 use super::place::{Place, Resource};
 use super::respond::{self, Answer, Failure, Result};
 use crate::operations::{Edit, NewFile};
@@ -83,10 +84,11 @@ impl Call<'_> {
         if target.found.as_ref().is_some_and(|found| found.is_folder()) {
             return Err(EditError::IsFolder(self.place.path.clone()).into());
         }
+        target.check_changeable()?;
         target.check_parent().await?;
 
         let name = &target.folder.name;
-        let file = NewFile { before: self.conditions(target.found.as_ref())?, ..self.new_file(name, IfExists::Merge)? };
+        let file = NewFile { before: self.conditions(&target)?, ..self.new_file(name, IfExists::Merge)? };
         let data = content(body, self.header(EXPECTED_LENGTH).and_then(|text| text.parse().ok()));
         let cid = self.operations.put_file(&self.user, name, file, data).await?;
 
@@ -129,6 +131,7 @@ impl Call<'_> {
         if target.found.is_some() {
             return Err(exists());
         }
+        target.check_changeable()?;
         let change = Change::MakeFolder { attributes: Attributes::default(), to: at(&self.place, IfExists::Fail) };
         match self.operations.edit(&self.user, Edit::of(label, vec![change])).await {
             Ok(_) => Ok(respond::empty(StatusCode::CREATED)),
@@ -137,14 +140,20 @@ impl Call<'_> {
         }
     }
 
-    pub(super) async fn delete(&self) -> Result<Answer> {
+    pub(super) async fn delete(&self, failed_puts: &FailedPuts) -> Result<Answer> {
         self.place.check_is_within_name()?;
         let resource = self.resource().await?;
         let found = resource.existing()?;
         if found.is_folder() && self.header("depth").is_some_and(|depth| !depth.eq_ignore_ascii_case("infinity")) {
             return Err(Failure::invalid("a folder is deleted only with all that it has, so Depth must be infinity"));
         }
-        let mut changes = self.conditions(Some(found))?;
+        resource.check_changeable()?;
+        let mut changes = self.conditions(&resource)?;
+        if failed_puts.take(&self.key()) && !found.is_folder() {
+            let why = "the upload to this path has failed and left nothing to clean up; to delete the earlier file, \
+                repeat this request";
+            return Err(Failure::new(StatusCode::CONFLICT, why));
+        }
         changes.push(Change::Remove { path: self.place.path.clone(), is_recursive: true, may_be_missing: false });
         self.operations.edit(&self.user, Edit::of(&self.place.name, changes)).await?;
         Ok(respond::empty(StatusCode::NO_CONTENT))
@@ -170,8 +179,12 @@ impl Call<'_> {
 
         let source = self.resource().await?;
         let found = source.existing()?;
-        let conditions = self.conditions(Some(found))?;
+        if fate == Source::Goes {
+            source.check_changeable()?;
+        }
+        let conditions = self.conditions(&source)?;
         let target = Resource::find(self.operations, &self.user, &to).await.map_err(Failure::of_destination)?;
+        target.check_changeable()?;
         target.check_parent().await?;
         let (from, destination) = (self.place.path.clone(), at(&to, if_exists));
         let change = match fate {

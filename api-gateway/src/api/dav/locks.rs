@@ -33,6 +33,7 @@ impl Call<'_> {
         let elements = xml::read(body, "lockinfo").await?;
         self.place.check_is_within_name()?;
         let resource = self.resource().await.map_err(Failure::of_destination)?;
+        resource.check_changeable()?;
         self.operations.check_editable(&self.user, &self.place.name).await?;
         let is_renewal = elements.is_empty();
         let token = if is_renewal { self.header("if").and_then(token_in) } else { Some(new_token()) };

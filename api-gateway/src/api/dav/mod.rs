@@ -5,6 +5,8 @@
 
 mod changes;
 mod conditions;
+mod dates;
+mod failed_puts;
 mod locks;
 mod place;
 mod properties;
@@ -23,6 +25,7 @@ use ipfs_gateway::Download;
 use pinfold_http::Cors;
 use pinfold_proto::Permission;
 
+use self::failed_puts::FailedPuts;
 use self::place::{Place, ROOT, Resource};
 use self::respond::{Answer, Failure, Result};
 use super::downloads::disconnect;
@@ -42,6 +45,7 @@ pub struct Dav {
     /// Configured headers that are added to responses.
     headers: Vec<(HeaderName, HeaderValue)>,
     responses: ResponseCounters,
+    failed_puts: FailedPuts,
 }
 
 /// A request with everything that its handler needs.
@@ -64,6 +68,7 @@ impl Dav {
             cors: config.rest.cors.clone(),
             headers: config.rest.headers.clone(),
             responses: ResponseCounters::new("webdav"),
+            failed_puts: FailedPuts::default(),
         }
     }
 
@@ -108,9 +113,12 @@ impl Dav {
             "GET" | "HEAD" => call.get().await,
             "PROPFIND" => call.find_properties(body).await,
             "PROPPATCH" => call.patch_properties(body).await,
-            "PUT" => call.put(body).await,
+            "PUT" => {
+                let attempt = self.failed_puts.begin(call.key());
+                call.put(body).await.inspect(|_| attempt.succeed())
+            }
             "MKCOL" => call.make_folder(body).await,
-            "DELETE" => call.delete().await,
+            "DELETE" => call.delete(&self.failed_puts).await,
             "COPY" => call.transfer(changes::Source::Stays).await,
             "MOVE" => call.transfer(changes::Source::Goes).await,
             "LOCK" => call.lock(body).await,
@@ -134,6 +142,10 @@ impl Call<'_> {
         self.head.headers.get(name).map(|value| value.to_str().unwrap_or_default().trim())
     }
 
+    fn key(&self) -> failed_puts::Key {
+        (self.user.name().to_owned(), self.place.href(false))
+    }
+
     /// What the path of the request names.
     async fn resource(&self) -> Result<Resource> {
         Resource::find(self.operations, &self.user, &self.place).await
@@ -154,7 +166,7 @@ impl Call<'_> {
         let mut answer = download.answer(self.head).await;
         // Browsers add a password by themselves, so a foreign page could embed a picture.
         answer.headers_mut().insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
-        if let Ok(time) = HeaderValue::from_str(&properties::modified(&resource.folder.name, found)) {
+        if let Ok(time) = HeaderValue::from_str(&dates::http_date(dates::modified_at(&resource.folder.name, found))) {
             answer.headers_mut().insert(LAST_MODIFIED, time);
         }
         Ok(answer)

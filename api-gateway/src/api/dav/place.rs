@@ -71,6 +71,7 @@ pub struct Resource {
     pub folder: Folder,
     path: Path,
     pub found: Option<Found>,
+    is_single_file: bool,
 }
 
 impl Resource {
@@ -78,11 +79,23 @@ impl Resource {
         check_name(&place.name).map_err(|_| no_such_name(&place.name))?;
         let folder = operations.folder(user, &place.name).await?;
         let mut found = folder.find(&place.path).await?;
-        // A name that points to a single file shows it under its own name.
-        if found.is_none() && place.path == [place.name.as_bytes()] {
-            found = folder.find(&[]).await?.filter(|top| !top.is_folder());
+        let mut is_single_file = false;
+        if found.is_none()
+            && let Some(file) = folder.find(&[]).await?.filter(|top| !top.is_folder())
+        {
+            is_single_file = true;
+            // Such a name shows the file under its own name.
+            found = Some(file).filter(|_| place.path == [place.name.as_bytes()]);
         }
-        Ok(Resource { folder, path: place.path.clone(), found })
+        Ok(Resource { folder, path: place.path.clone(), found, is_single_file })
+    }
+
+    pub fn check_changeable(&self) -> Result<()> {
+        if self.is_single_file {
+            let name = &self.folder.name.name;
+            return Err(Failure::forbidden(format!("{name} points to a single file; replace it with `ctl publish`")));
+        }
+        Ok(())
     }
 
     pub fn existing(&self) -> Result<&Found> {

@@ -1,7 +1,5 @@
 //! Handles `PROPFIND`, which lists folders, and `PROPPATCH`.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use axum::body::BodyDataStream;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
@@ -13,6 +11,7 @@ use pinfold_proto::types::Name;
 
 use super::Call;
 use super::conditions::etag;
+use super::dates::{changed_at, http_date, modified_at};
 use super::locks::SUPPORTED_LOCKS;
 use super::place::Place;
 use super::respond::{self, Answer, Failure, Result, XML_START};
@@ -21,8 +20,6 @@ use crate::operations::Found;
 
 const START: &str = r#"<d:multistatus xmlns:d="DAV:">"#;
 const END: &str = "</d:multistatus>\n";
-/// The end of the year 9999, after which HTTP has no dates.
-const MAX_SECONDS: i64 = 253_402_300_799;
 /// Windows sets properties of this namespace after each upload, and fails if that is refused.
 const WINDOWS: &str = "urn:schemas-microsoft-com:";
 /// Maximum number of entries in one piece of a response.
@@ -44,23 +41,10 @@ struct Properties {
     etag: Option<String>,
 }
 
-fn http_date(seconds: i64) -> String {
-    httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.clamp(0, MAX_SECONDS).cast_unsigned()))
-}
-
-fn changed_at(name: &Name) -> i64 {
-    name.versions.first().and_then(|version| version.time).unwrap_or_default().seconds
-}
-
-/// An entry without a time has that of the version, so that no sync misses its change.
-pub fn modified(name: &Name, found: &Found) -> String {
-    http_date(found.attributes.mtime.map_or_else(|| changed_at(name), |time| time.seconds))
-}
-
 impl Properties {
     fn of(place: Place, name: &Name, found: &Found) -> Properties {
         let size_bytes = (!found.is_folder()).then(|| found.size_bytes());
-        Properties { place, size_bytes, modified: modified(name, found), etag: Some(etag(&found.cid)) }
+        Properties { place, size_bytes, modified: http_date(modified_at(name, found)), etag: Some(etag(&found.cid)) }
     }
 
     fn of_name(name: &Name) -> Properties {
