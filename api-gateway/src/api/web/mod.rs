@@ -368,7 +368,10 @@ async fn read_form(body: Body) -> Result<String> {
 }
 
 fn status_of(error: &Error) -> StatusCode {
-    StatusCode::from_u16(error.code.http()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+    match error.code {
+        Code::Rejected => StatusCode::CONFLICT,
+        code => StatusCode::from_u16(code.http()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+    }
 }
 
 fn error_page(visitor: &Visitor, error: &Error) -> Answer {

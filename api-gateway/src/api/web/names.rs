@@ -152,7 +152,7 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
         @if may_change && name.sharing.is_none() && name.mirroring.is_none() && name.domains.is_empty() {
             div.actions { (privacy::switch(visitor, &page, name.private)) }
         }
-        @if may_publish && name.versions.len() > 1 {
+        @if may_publish && (name.versions.len() > 1 || name.versions.iter().any(|version| version.burst.is_some())) {
             details id="prune" data-keep {
                 summary { "Remove the earlier versions" }
                 form.fields method="post" action={ (page) "/prune" } {

@@ -47,9 +47,11 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
     let after = query.get("after");
     let (found, pins) =
         tokio::join!(find(web, visitor, &search, after.to_owned()), web.observed.pins(&web.operations, &visitor.user));
-    // Those who look for trouble need each copy.
-    let names =
-        if search.show == Show::All { web.operations.names_and_trees(&visitor.user).await? } else { Vec::new() };
+    // Those who look for trouble need each copy. If the names cannot be read, their versions show as ordinary pins.
+    let names = match search.show {
+        Show::All => web.operations.names_and_trees(&visitor.user).await.unwrap_or_default(),
+        _ => Vec::new(),
+    };
     let found = match found {
         // Show the page even if the index is not open yet. The pins appear once it is open.
         Err(error) if error.code == Code::Unavailable => Err(error),
