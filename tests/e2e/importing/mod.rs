@@ -119,11 +119,16 @@ async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
     ipfs(&["block", "rm", ipfs(&["refs", &partial]).lines().last().unwrap()]);
     ipfs(&["files", "cp", "--parents", &format!("/ipfs/{partial}"), "/album/partial"]);
     ipfs(&["files", "cp", "/photo", "/album/whole"]);
+    for path in ["/whole/a", "/whole/taken/b"] {
+        ipfs(&["files", "cp", "--parents", "/photo", path]);
+    }
+    let tree = crate::proxy::as_kubo::Rpc(&embedded, crate::users::ANN);
+    tree.ok(&format!("files/cp?arg=/ipfs/{mutable}&arg=/whole/taken&parents=true")).await;
     let (code, _, notes) = embedded.run_ctl(0, &["import", "kubo", "--into-files", &old.api]).await;
+    assert!(notes.contains("left out /whole/taken"), "{notes}");
     assert!(code == 1 && notes.contains("left out /album/partial"), "{notes}");
     drop(old);
-    let tree = crate::proxy::as_kubo::Rpc(&embedded, crate::users::ANN);
-    for path in ["/photo", "/album/whole"] {
+    for path in ["/photo", "/album/whole", "/whole/a"] {
         assert_eq!(tree.ok(&format!("files/read?arg={path}")).await.text(), "only in the mutable files");
     }
     let copied = embedded.rest(0).allocations().await;

@@ -3,9 +3,9 @@
 
 use futures::{StreamExt as _, stream};
 use pinfold_client::Edit;
-use pinfold_common::Cid;
 use pinfold_common::ids::parse_cid;
 use pinfold_common::model::pin::PinMode;
+use pinfold_common::{Cid, Code};
 use pinfold_proto::api::AddOptions;
 use serde::Deserialize;
 
@@ -52,7 +52,9 @@ enum Step {
     Copied {
         bytes: u64,
     },
-    /// A folder with incomplete parts. These are its entries, with their paths.
+    /// A file of which Kubo has only a part.
+    Incomplete,
+    /// A folder of which not all entries can be copied. These are its entries, with their paths.
     Opened(Vec<(String, Cid)>),
 }
 
@@ -84,6 +86,11 @@ pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
             match step {
                 Ok(Step::Copied { bytes }) => copied_bytes += bytes,
                 Ok(Step::Opened(entries)) => pending.extend(entries),
+                Ok(Step::Incomplete) => {
+                    left_out += 1;
+                    let why = "Kubo has only a part of this file; `ipfs pin add` makes it fetch the rest";
+                    output::note(format_args!("left out /{}: {why}", one_line(&path)));
+                }
                 Err(failure @ Failure::Network(_)) => return Err(failure),
                 Err(failure) => {
                     left_out += 1;
@@ -95,8 +102,7 @@ pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
     let verb = if run == Run::Real { "copied" } else { "would copy" };
     output::note(format_args!("{verb} {} of mutable files", size_text(copied_bytes)));
     if left_out > 0 {
-        let why = format!("{} left out; `ipfs pin add` makes Kubo fetch what it lacks", count(left_out, "path"));
-        return Err(Failure::local("copying the mutable files", why));
+        return Err(Failure::local("copying the mutable files", format!("{} left out", count(left_out, "path"))));
     }
     Ok(())
 }
@@ -106,20 +112,27 @@ fn unreadable(error: impl ToString) -> Failure {
 }
 
 impl Copier<'_> {
+    async fn put(&self, path: &str, cid: &Cid) -> Outcome {
+        let Some((label, options)) = &self.target else { return Ok(()) };
+        if !ipfs_unixfs::is_identity(cid) {
+            upload(self.client, self.kubo, cid, PinMode::Recursive, options.clone()).await?;
+        }
+        self.client.edit(Edit::of(label).put(cid, path)).await.map(drop)
+    }
+
     async fn copy(&self, path: &str, cid: &Cid) -> Outcome<Step> {
         let stat = format!("files/stat?arg=/ipfs/{cid}&with-local=true&offline=true");
         let stat: Stat = self.kubo.json(&stat).await.map_err(unreadable)?;
+        let is_folder = stat.r#type == "directory";
         if stat.local {
-            if let Some((label, options)) = &self.target {
-                if !ipfs_unixfs::is_identity(cid) {
-                    upload(self.client, self.kubo, cid, PinMode::Recursive, options.clone()).await?;
-                }
-                self.client.edit(Edit::of(label).put(cid, path)).await?;
+            match self.put(path, cid).await {
+                Ok(()) => return Ok(Step::Copied { bytes: stat.cumulative_size }),
+                // The tree has a file where one of the entries is a folder, or the reverse.
+                Err(Failure::Api(error)) if is_folder && error.code == Code::Rejected => {}
+                Err(failure) => return Err(failure),
             }
-            return Ok(Step::Copied { bytes: stat.cumulative_size });
-        }
-        if stat.r#type != "directory" {
-            return Err(unreadable("Kubo has only a part of this file"));
+        } else if !is_folder {
+            return Ok(Step::Incomplete);
         }
 
         let listing = format!("ls?arg={cid}&resolve-type=false&size=false&offline=true");
