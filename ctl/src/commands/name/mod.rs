@@ -67,7 +67,7 @@ pub enum NameCommand {
     /// Unpin all versions of a name but the current one, and remove them from its history
     Prune {
         name: String,
-        /// Also delete at once what only earlier versions and edits have had. That cannot be undone
+        /// Also delete at once the blocks of earlier versions and edits that no pin needs. That cannot be undone
         #[arg(long)]
         purge: bool,
     },
