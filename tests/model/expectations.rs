@@ -175,8 +175,9 @@ impl Model {
 
     fn of_upload(&self, key: Key, copies: u64, step: Step) -> Expectation {
         match self.of_request(key, key.file.whole(), copies) {
-            // Content that the user has already is not charged again.
-            Either if self.after(step).has_room(key.owner, 0) => Success,
+            // Content that the user has already is not charged again. Uploads give way by at most what the pin costs,
+            // which does not help a user who is above the quota.
+            Either if self.has_room(key.owner, 0) && self.after(step).has_room(key.owner, 0) => Success,
             expectation => expectation,
         }
     }
