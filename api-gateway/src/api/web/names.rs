@@ -20,7 +20,7 @@ use super::privacy;
 use super::publishing::{page_of, preview_table, publish_card};
 use super::respond::{Answer, redirect};
 use super::routes::ROOT;
-use super::text::{sentence, short, size, time};
+use super::text::{sentence, short, size, time, with_code};
 use super::visitor::Visitor;
 use crate::api::web::choices::{PRIVACY_FIELD, parse_privacy};
 use crate::api::web::downloads;
@@ -139,7 +139,7 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
                 a.button href=(folder_page(label, &[])) { "Browse the files" }
             }
         }
-        @for warning in text::warnings(&name) { p.notice.bad { (warning) } }
+        @for warning in text::warnings(&name) { p.notice.bad { (with_code(&warning)) } }
         (mirror)
         @if may_publish && !is_tree(label) { (publish_card(visitor, &name)) }
         (preview_table(&name, gateway.as_deref(), may_publish.then_some(visitor), now))

@@ -13,6 +13,7 @@ use super::choices::{Choices, PRIVACY_FIELD, parse_privacy};
 use super::controls::{button, select};
 use super::layout::{Content, Pace, Section};
 use super::routes::ROOT;
+use super::text::with_code;
 use super::visitor::Visitor;
 use crate::operations::Subject;
 
@@ -77,7 +78,7 @@ fn outcome(what: &str, privacy: Privacy, warnings: &[String], page: &str, sectio
             @if privacy.is_private() { "Reading it needs a login. Whoever has fetched it before keeps that copy." }
             @else { "Anybody who can reach the IPFS gateway or the peers can read it." }
         }
-        @for warning in warnings { p.notice { (warning) } }
+        @for warning in warnings { p.notice { (with_code(warning)) } }
         div.actions { a.button href=(page) { "Done" } }
     };
     Content { title, section, pace: Pace::Never, markup }

@@ -21,7 +21,7 @@ use super::controls::{button, button_for, input};
 use super::layout::{Content, Pace, Section};
 use super::respond::{Answer, redirect};
 use super::routes::ROOT;
-use super::text::{sentence, short, time};
+use super::text::{sentence, short, time, with_code};
 use super::visitor::Visitor;
 use crate::api::multipart::Form;
 
@@ -98,7 +98,7 @@ pub async fn show_warnings(web: &Web, visitor: &Visitor, label: &str) -> Result<
     let markup = html! {
         h1 { (title) }
         @if warnings.is_empty() { p.empty { "The newest version has no warnings." } }
-        @for warning in &warnings { p.notice.bad { (sentence(warning)) } }
+        @for warning in &warnings { p.notice.bad { (with_code(&sentence(warning))) } }
         div.actions { a.button href=(page_of(label)) { "Show the versions" } }
     };
     Ok(Content { title, section: Section::Names, pace: Pace::Never, markup })

@@ -5,6 +5,7 @@ use pinfold_common::model::alert::REPIN;
 use pinfold_doctor::{Finding, Severity};
 
 use super::routes::ROOT;
+use super::text::with_code;
 
 pub fn card(findings: &[Finding]) -> Markup {
     let (problems, notes): (Vec<&Finding>, Vec<&Finding>) =
@@ -34,15 +35,6 @@ fn remark(finding: &Finding) -> Markup {
         p class=(class) data-kind=(finding.kind) {
             strong { (finding.what) } " " (with_code(&finding.why)) " " (with_code(&finding.action))
             @if let Some((path, label)) = link(finding) { " " a href={ (ROOT) (path) } { (label) } }
-        }
-    }
-}
-
-/// Shows the text between backticks as code.
-fn with_code(text: &str) -> Markup {
-    html! {
-        @for (at, part) in text.split('`').enumerate() {
-            @if at % 2 == 1 { code { (part) } } @else { (part) }
         }
     }
 }

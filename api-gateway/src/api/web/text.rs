@@ -15,6 +15,15 @@ pub fn size(bytes: u64) -> Markup {
     html! { span title={ (number(bytes)) " bytes" } { (size_text(bytes)) } }
 }
 
+/// Shows the text between backticks as code.
+pub fn with_code(text: &str) -> Markup {
+    html! {
+        @for (at, part) in text.split('`').enumerate() {
+            @if at % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
 /// A time relative to now, such as "4 minutes ago", or a dash if the time is not set.
 pub fn time(at: Timestamp, now: Timestamp) -> Markup {
     if at.is_unset() {
