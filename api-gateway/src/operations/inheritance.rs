@@ -94,8 +94,8 @@ impl Operations {
         holder: Option<&Requester>,
         root: &Cid,
         labels: [&str; 2],
+        default: Privacy,
     ) -> Result<Privacy> {
-        let default = if holder.is_some() { Privacy::Public } else { self.default_privacy(user_of(user)) };
         if !self.has_had_private() {
             return Ok(default);
         }

@@ -71,7 +71,10 @@ async fn what_is_added_to_a_private_tree_is_private() {
     let cluster = TestCluster::start(1).await;
     let client = Rpc(&cluster, ANN);
     client.ok("files/mkdir?arg=/a").await;
+    let published = client.add("", 3, 1000).await.unwrap();
     cluster.ctl_prints(0, &["name", "set", "_", "--private"]).await;
+    client.add("to-files=/a/published", 3, 1000).await.unwrap();
+    assert_eq!(cluster.rest(0).get(&format!("/allocations/{published}")).await.json().get("private"), None);
     let pinned = client.add("to-files=/a/pinned", 1, 1000).await.unwrap();
     let unpinned = client.add("to-files=/a/unpinned&pin=false", 2, 1000).await.unwrap();
     assert_hidden(&cluster, &[pinned, unpinned]).await;

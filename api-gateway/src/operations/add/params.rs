@@ -60,6 +60,8 @@ pub struct AddParams {
     pub format: Format,
     /// Options of the pin. `pin_update` is ignored, and the mode is always recursive.
     pub pin: PinOptions,
+    /// Replaces the default privacy of the user.
+    pub is_private_by_default: bool,
     /// Options that keep their values if the content is already pinned.
     pub kept: Kept,
     /// Idempotency key of the final pin request; empty for none.

@@ -21,10 +21,17 @@ pub(super) fn is_private(context: &AddContext, params: &AddParams) -> bool {
     if !params.saved.is_empty() {
         return params.saved.values().any(has_private_request);
     }
+    params.pin.privacy.unwrap_or_else(|| default_privacy(context, params)).is_private()
+}
+
+/// The privacy of an upload if nothing else decides it.
+fn default_privacy(context: &AddContext, params: &AddParams) -> Privacy {
     let user = context.requester.as_ref().map_or("", |requester| &requester.user);
-    let operations = context.operations.as_ref().filter(|_| params.holder.is_none());
-    let default = || operations.map(|operations| operations.default_privacy(user));
-    params.pin.privacy.or_else(default).is_some_and(Privacy::is_private)
+    match &context.operations {
+        _ if params.is_private_by_default => Privacy::Private,
+        Some(operations) if params.holder.is_none() => operations.default_privacy(user),
+        Some(_) | None => Privacy::Public,
+    }
 }
 
 /// Whether an upload can turn out to be private.
@@ -92,7 +99,8 @@ async fn of_root(context: &AddContext, params: &AddParams, root: Cid, file_name:
         Some(stated) => Ok(stated),
         None => {
             let labels = [params.pin.name.as_str(), &file_name];
-            operations.privacy_of_upload(context.requester.as_ref(), params.holder.as_ref(), &root, labels).await
+            let (user, holder) = (context.requester.as_ref(), params.holder.as_ref());
+            operations.privacy_of_upload(user, holder, &root, labels, default_privacy(context, params)).await
         }
     }
 }

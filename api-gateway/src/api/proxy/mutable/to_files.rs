@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use ipfs_unixfs::edit::{Change, IfExists, MAX_CHANGES, Target, path_text};
-use pinfold_common::model::pin::Privacy;
 use pinfold_common::{Cid, Error, Result};
 
 use super::{Place, failure, in_kubos_words, to};
@@ -36,9 +35,7 @@ impl Call<'_> {
         if !tree.find(folder).await?.is_some_and(|found| found.is_folder()) {
             return Err(failure(format!("to-files: MFS directory {:?} does not exist", path_text(folder))));
         }
-        if tree.name.private {
-            params.pin.privacy.get_or_insert(Privacy::Private);
-        }
+        params.is_private_by_default = tree.name.private;
         // The events name the entries.
         params.reports.silent = false;
         let (operations, user) = (self.operations.clone(), self.user.clone());
