@@ -122,12 +122,18 @@ async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
     for path in ["/whole/a", "/whole/taken/b"] {
         ipfs(&["files", "cp", "--parents", "/photo", path]);
     }
+    std::fs::write(&file, "without a pin").unwrap();
+    ipfs(&["add", "--pin=false", "--to-files=/whole/0", file.to_str().unwrap()]);
     let tree = crate::proxy::as_kubo::Rpc(&embedded, crate::users::ANN);
+    // The refused upload of a folder is private, which says nothing about its entries.
+    std::fs::write(&file, "unrelated").unwrap();
+    embedded.ctl_prints(0, &["add", "--private", file.to_str().unwrap()]).await;
     tree.ok(&format!("files/cp?arg=/ipfs/{mutable}&arg=/whole/taken&parents=true")).await;
     let (code, _, notes) = embedded.run_ctl(0, &["import", "kubo", "--into-files", &old.api]).await;
     assert!(notes.contains("left out /whole/taken"), "{notes}");
     assert!(code == 1 && notes.contains("left out /album/partial"), "{notes}");
     drop(old);
+    assert_eq!(tree.ok("files/read?arg=/whole/0").await.text(), "without a pin");
     for path in ["/photo", "/album/whole", "/whole/a"] {
         assert_eq!(tree.ok(&format!("files/read?arg={path}")).await.text(), "only in the mutable files");
     }
