@@ -8,8 +8,8 @@ use ipfs_unixfs::content::{BlockSource, ReadError, resolve};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pinfold_common::ids::{Cid, cid_from_bytes};
 use pinfold_common::memory::ReaderMemory;
-use pinfold_common::model::names::{current, pinned};
-use pinfold_common::model::pin::label;
+use pinfold_common::model::names::{current, has_open_burst, pinned};
+use pinfold_common::model::pin::{Privacy, label};
 use pinfold_common::model::requests::Requests;
 use pinfold_common::rpc::channel::call;
 use pinfold_common::shutdown::Shutdown;
@@ -19,7 +19,9 @@ use pinfold_proto::Permission;
 use pinfold_proto::api::create_download_link_request::Top;
 use pinfold_proto::api::{CreateDownloadLinkRequest, DownloadLink};
 use pinfold_proto::consensus::change_accounts_call::Change;
+use pinfold_proto::consensus::change_name_call::Change as NameChange;
 use pinfold_proto::consensus::{Consistency, PositionCall};
+use pinfold_proto::types::Name;
 
 use super::{ClusterBlocks, Operations, audit};
 use crate::auth::links::{self, DownloadClaims, Issuer, Link};
@@ -68,10 +70,7 @@ impl Operations {
 
     /// The CID of the current version of a name.
     pub async fn current_version(&self, user: &User, label: &str) -> Result<Cid> {
-        match current(&self.name(user, label).await?) {
-            [] => Err(Error::not_found(format!("the name {label} has no version yet"))),
-            cid => cid_from_bytes(cid),
-        }
+        current_cid(&self.name(user, label).await?)
     }
 
     /// The accounts, with the key that seals links.
@@ -137,13 +136,17 @@ impl Operations {
     }
 
     async fn claims_for_name(&self, user: &User, label: &str, path: &[Vec<u8>]) -> Result<DownloadClaims> {
-        let root = self.current_version(user, label).await?.to_bytes();
-        let name = self.name(user, label).await?;
-        if name.orphaned && !user.is_admin() {
+        let mut name = self.name(user, label).await?;
+        if !user.is_admin() && (name.orphaned || name.owner != user.name()) {
             return Err(Error::new(Code::PermissionDenied, ONLY_OWNER));
         }
+        // Otherwise, the next edit would replace the version on which the link depends.
+        if has_open_burst(&name, Timestamp::now()) {
+            let change = NameChange::CloseBurst(label.to_owned());
+            name = self.cluster.change_name(user.requester(), change, Privacy::Public).await?;
+        }
         Ok(DownloadClaims {
-            root,
+            root: current_cid(&name)?.to_bytes(),
             name: name.name,
             path: path.to_vec(),
             owner: name.owner,
@@ -214,6 +217,13 @@ impl Operations {
         let ended = self.change_accounts(Change::EndLinks(name.clone())).await;
         audit::record(user, "end all links", &name, &ended);
         ended
+    }
+}
+
+fn current_cid(name: &Name) -> Result<Cid> {
+    match current(name) {
+        [] => Err(Error::not_found(format!("the name {} has no version yet", name.name))),
+        cid => cid_from_bytes(cid),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Decides what edits do to the history of a name. Contains only pure functions.
 
-use pinfold_common::model::names::{check_published, current, keeps_by_time};
+use pinfold_common::model::names::{check_published, current, has_open_burst, keeps_by_time};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::consensus::CommitEdit;
@@ -11,8 +11,6 @@ use super::publishing::next_number;
 use super::records::next_sequence;
 use super::settings::MAX_VERSIONS;
 
-/// A burst ends after this time without an edit.
-const QUIET_SECONDS: u64 = 600;
 /// After a pause of this length, a burst ends before the first edit that destroys something. Others may come in between,
 /// because a sync uploads first, and deletes afterwards.
 const PAUSE_SECONDS: u64 = 60;
@@ -45,7 +43,7 @@ pub fn commit(name: &mut Name, edit: &CommitEdit, user: &str, now: Timestamp) ->
     }
 
     let before = name.versions.first().cloned().unwrap_or_default();
-    let continued = before.burst.filter(|burst| continues(burst, &before, edit, now));
+    let continued = before.burst.filter(|burst| has_open_burst(name, now) && continues(burst, &before, edit, now));
     let version = NameVersion {
         number: if continued.is_some() { before.number } else { next_number(name) },
         cid: edit.cid.clone(),
@@ -76,10 +74,15 @@ pub fn commit(name: &mut Name, edit: &CommitEdit, user: &str, now: Timestamp) ->
     Ok(())
 }
 
+/// Makes the next edit begin another version.
+pub fn close(name: &mut Name) {
+    if let Some(burst) = name.versions.first_mut().and_then(|current| current.burst.as_mut()) {
+        burst.is_closed = true;
+    }
+}
+
 fn continues(burst: &Burst, version: &NameVersion, edit: &CommitEdit, now: Timestamp) -> bool {
-    let has_ended = burst.is_closed
-        || now.seconds.abs_diff(seconds(version)) >= QUIET_SECONDS
-        || now.seconds.abs_diff(burst.begun_seconds) >= MAX_BURST_SECONDS
+    let has_ended = now.seconds.abs_diff(burst.begun_seconds) >= MAX_BURST_SECONDS
         || (edit.destroys && has_paused(burst, version, now));
     !has_ended
 }

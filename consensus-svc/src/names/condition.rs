@@ -40,6 +40,7 @@ fn holds(change: &Change, read: &Name, now: &Name) -> bool {
         | Change::Restore(_)
         | Change::BeginEdit(_)
         | Change::CommitEdit(_)
+        | Change::CloseBurst(_)
         | Change::Checked(_)
         | Change::Outranked(_) => read.revision == now.revision,
     }

@@ -38,7 +38,7 @@ pub fn subject(change: &Change) -> &str {
     match change {
         Change::Publish(publish) | Change::PublishList(publish) => &publish.name,
         Change::Configure(configure) => &configure.name,
-        Change::Remove(name) | Change::BeginEdit(name) => name,
+        Change::Remove(name) | Change::BeginEdit(name) | Change::CloseBurst(name) => name,
         Change::CommitEdit(edit) => &edit.name,
         Change::Restore(name) => &name.name,
         Change::Checked(checked) => &checked.name,
@@ -100,6 +100,7 @@ fn name_to_change(change: &Change, context: &Context) -> Result<Name> {
         Change::Remove(_)
         | Change::BeginEdit(_)
         | Change::CommitEdit(_)
+        | Change::CloseBurst(_)
         | Change::PublishList(_)
         | Change::Checked(_)
         | Change::Outranked(_)
@@ -182,6 +183,7 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
         }
         Change::BeginEdit(_) => bursts::check_editable(name)?,
         Change::CommitEdit(edit) => bursts::commit(name, edit, user, now)?,
+        Change::CloseBurst(_) => bursts::close(name),
         Change::Configure(request) => {
             settings::configure(name, request, context.names, context.requester, context.new_key)?;
         }

@@ -48,9 +48,7 @@ pub fn publish(name: &mut Name, request: &PublishName, user: &str, now: Timestam
     }
     if request.cid == current(name) {
         name.previews.retain(|preview| preview.cid != request.cid);
-        if let Some(burst) = name.versions.first_mut().and_then(|current| current.burst.as_mut()) {
-            burst.is_closed = true;
-        }
+        super::bursts::close(name);
     }
     match name.pending.as_mut().filter(|pending| pending.cid == request.cid) {
         Some(pending) => {

@@ -108,6 +108,17 @@ async fn a_link_gives_one_folder_for_as_long_as_it_is_unchanged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_link_outlasts_the_next_edit() {
+    let cluster = users::start(1).await;
+    as_bob(&cluster, &["files", "mkdir", "photos"]).await;
+    as_bob(&cluster, &["files", "mkdir", "photos/2026/shared"]).await;
+    let made = as_bob(&cluster, &["link", "photos/2026"]).await;
+    as_bob(&cluster, &["files", "mkdir", "photos/2026/later"]).await;
+    let page = follow(&cluster, made["path"].as_str().unwrap(), "").await.text();
+    assert!(page.contains("shared") && !page.contains("later"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_link_ends_with_its_time_its_credentials_and_on_request() {
     let cluster = users::start(1).await;
     publish(&cluster).await;

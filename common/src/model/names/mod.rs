@@ -11,6 +11,7 @@ use pinfold_proto::types::{ConfigureName, Name, NameVersion, PublishSettings, Re
 use crate::ids::{parse_peer_id, peer_id_base36, shorten};
 use crate::model::pin_owner::{PART_SUFFIX, of_name};
 pub use crate::model::pin_owner::{holding_name, payer};
+use crate::time::Timestamp;
 use crate::{Error, Result, content_address, domain};
 
 /// Maximum length of a name, which is that of a DNS label.
@@ -19,6 +20,8 @@ pub const MAX_NAME_BYTES: usize = 63;
 pub const DEFAULT_KEEP: u32 = 3;
 /// Minor wire version from which on peers know edits.
 pub const EDITS_VERSION: u32 = 7;
+/// A burst of edits ends after this time without one.
+const BURST_QUIET_SECONDS: u64 = 600;
 /// Begins the label of a tree, which therefore is no DNS label.
 const TREE: char = '_';
 const TREE_HASH_BYTES: usize = 8;
@@ -127,6 +130,14 @@ pub fn is_part_holder(owner: &str) -> bool {
 pub fn pinned(name: &Name) -> impl Iterator<Item = &CidBytes> {
     let kept = name.versions.iter().filter(|version| version.kept);
     name.pending.iter().chain(kept).chain(&name.previews).map(|version| version.cid())
+}
+
+/// Whether the next edit may replace the current version, instead of following it.
+pub fn has_open_burst(name: &Name, now: Timestamp) -> bool {
+    name.versions.first().is_some_and(|version| {
+        let quiet_seconds = now.seconds.abs_diff(version.time.unwrap_or_default().seconds);
+        version.burst.is_some_and(|burst| !burst.is_closed) && quiet_seconds < BURST_QUIET_SECONDS
+    })
 }
 
 /// Whether the versions of a name stay for some days, even if there are more than `keep`.
