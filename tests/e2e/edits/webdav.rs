@@ -110,12 +110,19 @@ async fn an_interrupted_or_outdated_put_changes_nothing() {
     let first = dav.expect(201, "PUT notes/a", &[("If-None-Match", "*")], b"first").await;
     let first = first.header("etag")[0];
     dav.expect(204, "PUT notes/a", &[("If-Match", first)], b"second").await;
+    dav.expect(201, "PUT notes/new", &[], b"third").await;
     let before = root_of(&cluster, "notes").await;
 
     dav.expect(412, "PUT notes/a", &[("If-Match", first)], b"third").await;
     dav.expect(412, "PUT notes/a", &[("If-None-Match", "*")], b"third").await;
     dav.expect(412, "PUT notes/a", &[("If", &format!("(<opaquelocktoken:1> [{first}])"))], b"third").await;
-    dav.expect(412, "PUT notes/a", &[("If-Unmodified-Since", "Sun, 09 Sep 2001 01:46:40 GMT")], b"third").await;
+    for date in ["Sun, 09 Sep 2001 01:46:40 GMT", "Sunday, 09-Sep-01 01:46:40 GMT", "Sun Sep  9 01:46:40 2001"] {
+        dav.expect(412, "PUT notes/a", &[("If-Unmodified-Since", date)], b"third").await;
+    }
+    dav.expect(412, "PUT notes/a", &[("If", "(<DAV:no-lock>)")], b"third").await;
+    dav.expect(412, "MKCOL notes/b", &[("If-Match", first)], b"").await;
+    let outdated = format!("</dav/notes/a> ([{first}])");
+    dav.expect(412, "MOVE notes/new", &[("Destination", "/dav/notes/a"), ("If", &outdated)], b"").await;
     dav.expect(412, "DELETE notes/a", &[("If-Match", first)], b"").await;
     dav.expect(400, "PUT notes/a", &[("X-Expected-Entity-Length", "9")], b"third").await;
     let address = &cluster.peer(0).api;

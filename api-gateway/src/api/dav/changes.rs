@@ -132,6 +132,8 @@ impl Call<'_> {
             return Err(exists());
         }
         target.check_changeable()?;
+        // The change itself expects a free path.
+        self.conditions(&target)?;
         let change = Change::MakeFolder { attributes: Attributes::default(), to: at(&self.place, IfExists::Fail) };
         match self.operations.edit(&self.user, Edit::of(label, vec![change])).await {
             Ok(_) => Ok(respond::empty(StatusCode::CREATED)),
@@ -149,9 +151,12 @@ impl Call<'_> {
         }
         resource.check_changeable()?;
         let mut changes = self.conditions(&resource)?;
-        if failed_puts.take(&self.key()) && !found.is_folder() {
-            let why = "the upload to this path has failed and left nothing to clean up; to delete the earlier file, \
-                repeat this request";
+        let is_rclone = self.header("user-agent").is_some_and(|agent| agent.starts_with("rclone"));
+        let is_clean_up = failed_puts.take(&self.key())
+            || (is_rclone && failed_puts.take_before_start(self.key(), &resource.folder.name));
+        if is_clean_up && !found.is_folder() {
+            let why = "an upload to this path may have failed, and has left nothing to clean up; to delete the earlier \
+                file, repeat this request";
             return Err(Failure::new(StatusCode::CONFLICT, why));
         }
         changes.push(Change::Remove { path: self.place.path.clone(), is_recursive: true, may_be_missing: false });
@@ -186,8 +191,9 @@ impl Call<'_> {
         let target = Resource::find(self.operations, &self.user, &to).await.map_err(Failure::of_destination)?;
         target.check_changeable()?;
         target.check_parent().await?;
+        let mut changes = self.conditions_of_destination(&source, &to, &target)?;
         let (from, destination) = (self.place.path.clone(), at(&to, if_exists));
-        let change = match fate {
+        changes.push(match fate {
             Source::Stays if found.is_folder() && self.header("depth") == Some("0") => {
                 Change::MakeFolder { attributes: found.attributes, to: destination }
             }
@@ -196,9 +202,9 @@ impl Call<'_> {
             Source::Stays | Source::Goes => {
                 Change::Put { target: Target { cid: found.cid, dag_bytes: 0 }, to: destination }
             }
-        };
+        });
         if is_same_name {
-            self.operations.edit(&self.user, Edit::of(&to.name, [conditions, vec![change]].concat())).await?;
+            self.operations.edit(&self.user, Edit::of(&to.name, [conditions, changes].concat())).await?;
             return Ok(created_or_replaced(&target));
         }
 
@@ -206,7 +212,7 @@ impl Call<'_> {
         if fate == Source::Goes {
             self.operations.check_editable(&self.user, &self.place.name).await?;
         }
-        self.operations.edit(&self.user, Edit::of(&to.name, vec![change])).await?;
+        self.operations.edit(&self.user, Edit::of(&to.name, changes)).await?;
         if fate == Source::Goes {
             let path = self.place.path.clone();
             let unchanged = Change::Expect { path: path.clone(), cid: Some(found.cid) };

@@ -1,10 +1,11 @@
 //! Turns the conditional headers of a request into a condition of the edit, so that no other change comes in between.
 
+use http::StatusCode;
 use ipfs_unixfs::edit::{Change, EditError};
 use pinfold_common::Cid;
 
 use super::place::{Place, Resource};
-use super::respond::Result;
+use super::respond::{Failure, Result};
 use super::{Call, dates};
 
 pub fn etag(cid: &Cid) -> String {
@@ -17,10 +18,13 @@ fn matches(tags: &str, cid: Option<&Cid>) -> bool {
     cid.is_some_and(|cid| tags.any(|tag| tag == "*" || tag == etag(cid)))
 }
 
-/// Evaluates the header `If`: `<URL> (<lock> Not ["tag"]) (…)`, of whose lists one must be true. Every lock counts as held.
-/// So do the tags of other URLs than `place`.
-fn has_true_list(text: &str, place: &Place, cid: Option<&Cid>) -> bool {
-    let (mut is_about_place, mut is_in_list, mut is_true) = (true, false, true);
+/// A place, and what it has now.
+type State<'a> = (&'a Place, Option<Cid>);
+
+/// Evaluates the header `If`: `<URL> (<lock> Not ["tag"]) (…)`, of whose lists one must be true. Lists without a URL are
+/// about the first of `states`. Every lock counts as held, and so do the tags of URLs without a state.
+fn has_true_list(text: &str, states: &[State<'_>]) -> bool {
+    let (mut subject, mut is_in_list, mut is_true) = (states.first(), false, true);
     for piece in text.split_inclusive(['(', ')', '>', ']']).map(str::trim) {
         let (word, item) = piece.split_at(piece.find(['<', '[']).unwrap_or(0));
         let is_negated = word.trim().eq_ignore_ascii_case("not");
@@ -29,27 +33,32 @@ fn has_true_list(text: &str, place: &Place, cid: Option<&Cid>) -> bool {
             "(" => (is_in_list, is_true) = (true, true),
             ")" if is_in_list && is_true => return true,
             ")" => is_in_list = false,
-            _ if !is_in_list => is_about_place = Place::of_destination(inner).ok().is_none_or(|other| other == *place),
-            _ if item.starts_with('[') => is_true &= !is_about_place || matches(inner, cid) != is_negated,
+            _ if !is_in_list => {
+                let named = Place::of_destination(inner).ok();
+                subject = states.iter().find(|(place, _)| named.as_ref().is_none_or(|named| named == *place));
+            }
+            _ if item.starts_with('[') => {
+                is_true &= subject.is_none_or(|(_, cid)| matches(inner, cid.as_ref()) != is_negated);
+            }
             _ => is_true &= (inner != "DAV:no-lock") != is_negated,
         }
     }
     false
 }
 
+fn cid_of(resource: &Resource) -> Option<Cid> {
+    resource.found.as_ref().map(|found| found.cid)
+}
+
 impl Call<'_> {
     /// `resource` is what the path of the request has now.
     pub(super) fn conditions(&self, resource: &Resource) -> Result<Vec<Change>> {
         let (required, excluded) = (self.header("if-match"), self.header("if-none-match"));
-        let lists = self.header("if").filter(|lists| lists.contains('['));
         let latest = self.header("if-unmodified-since").filter(|_| required.is_none()).and_then(dates::parse);
-        if required.or(excluded).or(lists).is_none() && latest.is_none() {
-            return Ok(Vec::new());
-        }
-        let (path, cid) = (self.place.path.clone(), resource.found.as_ref().map(|found| found.cid));
+        let (path, cid) = (self.place.path.clone(), cid_of(resource));
         let modified_at = resource.found.as_ref().map(|found| dates::modified_at(&resource.folder.name, found));
+        let has_tags = self.check_lists(&[(&self.place, cid)])?;
         if required.is_some_and(|tags| !matches(tags, cid.as_ref()))
-            || lists.is_some_and(|lists| !has_true_list(lists, &self.place, cid.as_ref()))
             || latest.is_some_and(|latest| modified_at > Some(latest))
         {
             return Err(EditError::Changed(path).into());
@@ -57,7 +66,29 @@ impl Call<'_> {
         if excluded.is_some_and(|tags| matches(tags, cid.as_ref())) {
             return Err(EditError::Exists(path).into());
         }
-        Ok(vec![Change::Expect { path, cid }])
+        let depends_on_content = has_tags || required.or(excluded).is_some() || latest.is_some();
+        Ok(Vec::from_iter(depends_on_content.then_some(Change::Expect { path, cid })))
+    }
+
+    /// Only `If` can say something about the destination of a copy or move.
+    pub(super) fn conditions_of_destination(
+        &self,
+        source: &Resource,
+        to: &Place,
+        target: &Resource,
+    ) -> Result<Vec<Change>> {
+        let has_tags = self.check_lists(&[(&self.place, cid_of(source)), (to, cid_of(target))])?;
+        Ok(Vec::from_iter(has_tags.then(|| Change::Expect { path: to.path.clone(), cid: cid_of(target) })))
+    }
+
+    /// Fails if `If` is false, and otherwise returns whether it has tags.
+    fn check_lists(&self, states: &[State<'_>]) -> Result<bool> {
+        match self.header("if") {
+            Some(lists) if !has_true_list(lists, states) => {
+                Err(Failure::new(StatusCode::PRECONDITION_FAILED, "no condition of the header If is true"))
+            }
+            lists => Ok(lists.is_some_and(|lists| lists.contains('['))),
+        }
     }
 }
 
@@ -78,7 +109,7 @@ mod tests {
             ("<http://host/dav/notes/b> ([\"other\"])", true),
             ("[TAG])", false),
         ] {
-            assert_eq!(has_true_list(&text.replace("TAG", &etag(&cid)), &place, Some(&cid)), expected, "{text}");
+            assert_eq!(has_true_list(&text.replace("TAG", &etag(&cid)), &[(&place, Some(cid))]), expected, "{text}");
         }
     }
 }

@@ -17,9 +17,10 @@ pub fn http_date(seconds: i64) -> String {
     date.ok().and_then(|date| date.format(FORMAT).ok()).unwrap_or_default()
 }
 
-/// Returns Unix seconds.
+/// Returns Unix seconds. Only `httpdate` knows the two obsolete formats, which servers must accept.
 pub fn parse(text: &str) -> Option<i64> {
-    PrimitiveDateTime::parse(text, FORMAT).ok().map(|date| date.assume_utc().unix_timestamp())
+    let date = PrimitiveDateTime::parse(text, FORMAT).ok().map(PrimitiveDateTime::assume_utc);
+    date.or_else(|| httpdate::parse_http_date(text).ok().map(OffsetDateTime::from)).map(OffsetDateTime::unix_timestamp)
 }
 
 pub fn changed_at(name: &Name) -> i64 {

@@ -22,6 +22,7 @@ use http::header::{ALLOW, EXPECT, LAST_MODIFIED};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Request, StatusCode};
 use ipfs_gateway::Download;
+use pinfold_common::time::Timestamp;
 use pinfold_http::Cors;
 use pinfold_proto::Permission;
 
@@ -68,7 +69,7 @@ impl Dav {
             cors: config.rest.cors.clone(),
             headers: config.rest.headers.clone(),
             responses: ResponseCounters::new("webdav"),
-            failed_puts: FailedPuts::default(),
+            failed_puts: FailedPuts::new(Timestamp::now()),
         }
     }
 

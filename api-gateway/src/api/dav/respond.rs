@@ -43,6 +43,7 @@ impl From<Error> for Failure {
             Code::Rejected | Code::Incompatible => StatusCode::FORBIDDEN,
             Code::OverQuota | Code::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
             Code::Unavailable | Code::NotEnoughPeers => StatusCode::SERVICE_UNAVAILABLE,
+            Code::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
             code => StatusCode::from_u16(code.http()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
         };
         Failure::new(status, error.message)
@@ -91,4 +92,15 @@ pub fn error(status: StatusCode, message: &str) -> Answer {
     let message = message.replace(char::is_control, " ");
     let error = r#"<d:error xmlns:d="DAV:" xmlns:s="http://sabredav.org/ns">"#;
     xml(status, format!("{XML_START}\n{error}<s:message>{}</s:message></d:error>\n", escape(&message)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_says_whether_something_may_have_changed() {
+        assert_eq!(Failure::from(Error::unavailable("")).status, 503);
+        assert_eq!(Failure::from(Error::outcome_unknown("")).status, 504);
+    }
 }
