@@ -11,6 +11,7 @@ use pinfold_common::model::names::current;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::types::Name;
 
+use super::edits::RecentBlocks;
 use super::{ClusterBlocks, Operations};
 use crate::auth::User;
 
@@ -24,6 +25,7 @@ pub struct Folder {
     pub name: Name,
     pub root: Cid,
     pub blocks: ClusterBlocks,
+    recent: RecentBlocks,
 }
 
 /// A file, a folder or a symlink.
@@ -64,7 +66,12 @@ impl Operations {
             [] => parse_cid(EMPTY_FOLDER)?,
             cid => cid_from_bytes(cid)?,
         };
-        Ok(Folder { name, root, blocks: self.blocks(user, ReaderMemory::default())?.below(root) })
+        Ok(Folder {
+            name,
+            root,
+            blocks: self.blocks(user, ReaderMemory::default())?.below(root),
+            recent: self.recent_blocks.clone(),
+        })
     }
 }
 
@@ -74,16 +81,17 @@ impl Folder {
         let version = self.name.versions.iter().find(|version| version.number == number && version.kept);
         let missing = || Error::not_found(format!("{} does not keep a version {number}", self.name.name));
         let root = cid_from_bytes(&version.ok_or_else(missing)?.cid)?;
-        Ok(Folder { name: self.name.clone(), root, blocks: self.blocks.below(root) })
+        Ok(Folder { root, blocks: self.blocks.below(root), ..self.clone() })
     }
 
     pub async fn find(&self, path: &[Bytes]) -> Result<Option<Found>> {
-        let cid = match resolve(&self.blocks, self.root, path).await {
+        let blocks = self.recent.below(Some(self.root), self.blocks.clone());
+        let cid = match resolve(&blocks, self.root, path).await {
             Ok(resolved) if resolved.remainder.is_empty() => resolved.cid,
             Ok(_) | Err(ReadError::NoSuchLink { .. }) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        let entity = load(&self.blocks, &cid).await?;
+        let entity = load(&blocks, &cid).await?;
         Ok(Some(Found::new((Entry::new(cid, &entity.kind), entity.attributes))))
     }
 

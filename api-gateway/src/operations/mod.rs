@@ -86,6 +86,7 @@ pub struct Operations {
     uploads: add::AddContext,
     awaited_pins: fetching::AwaitedPins,
     edits: edits::Queues,
+    recent_blocks: edits::RecentBlocks,
     link_attempts: add::link::Attempts,
     /// Settings that must be equal on all peers. New peers get them with their invitation.
     shared_settings: Arc<[KeyValue]>,
@@ -113,6 +114,7 @@ impl Operations {
             uploads,
             awaited_pins: Default::default(),
             edits: Default::default(),
+            recent_blocks: Default::default(),
             link_attempts: Default::default(),
             cluster,
             index,

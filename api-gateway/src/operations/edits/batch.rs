@@ -189,7 +189,8 @@ impl Operations {
         let carried = jobs.iter().flat_map(|job| &job.blocks);
         let new = carried.map(|block| (block.cid, Verified::unchanged(block.cid, block.data.clone()))).collect();
         let source = StoredBlocks { new: Arc::new(new), ..self.stored_blocks() };
-        let mut editor = Editor::new(source, format(name, shape.as_ref())?, root).await?;
+        let mut editor =
+            Editor::new(self.recent_blocks.below(root, source), format(name, shape.as_ref())?, root).await?;
 
         let mut commit = CommitEdit { name: name.name.clone(), only_removes: true, ..CommitEdit::default() };
         let mut may_be_empty = name.versions.first().is_none_or(|version| version.is_empty);
@@ -218,6 +219,7 @@ impl Operations {
         let blocks = &blocks;
         let store = |destinations: Destinations| async move { destinations.edit(blocks.clone(), result.cid).await };
         let held = Destinations::of(&self.uploads, &self.cluster, name).await?.with(&self.cluster, name, store).await?;
+        self.recent_blocks.replace(root, result.cid, blocks);
         let commit = CommitEdit {
             edited: current(name).to_vec(),
             cid: result.cid.to_bytes(),

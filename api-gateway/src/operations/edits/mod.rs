@@ -1,11 +1,13 @@
 //! Edits: changes some entries of the folder to which a name points. All ways to change files lead here.
 //!
 //! [`linking`] first brings the content that an edit links to the peers of the name. The edit then joins the queue of its
-//! name, from which [`batch`] commits many edits together. [`files`] makes an edit out of the bytes of a file.
+//! name, from which [`batch`] commits many edits together. [`files`] makes an edit out of the bytes of a file, and
+//! [`recent`] saves reads.
 
 mod batch;
 mod files;
 mod linking;
+mod recent;
 mod request;
 
 use std::collections::{BTreeSet, HashMap};
@@ -26,6 +28,7 @@ use tracing::Instrument as _;
 
 pub(super) use self::batch::Queues;
 pub use self::files::NewFile;
+pub(super) use self::recent::RecentBlocks;
 use super::{Operations, audit, privacy};
 use crate::auth::User;
 
