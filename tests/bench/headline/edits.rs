@@ -1,4 +1,4 @@
-//! Small edits: each writes a new file of 4 KiB into a folder.
+//! Small edits: each writes a file of 4 KiB into a folder.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,6 +28,10 @@ fn upload(_: u64) -> String {
 
 fn write(number: u64) -> String {
     format!("files/write?arg=/many/{:07}.jpg&create=true&truncate=true", number % FILES)
+}
+
+fn write_among_ten(number: u64) -> String {
+    format!("files/write?arg=/few/{}.jpg&create=true&truncate=true&parents=true", number % 10)
 }
 
 /// Returns the calls per second, when the work that follows them has ended.
@@ -96,10 +100,13 @@ pub async fn run(table: &mut Table<'_>, folder: &Path, seconds: u64) -> Result<(
     for node in kubo.iter().chain([&small]) {
         fill(node, FILES).await?;
     }
-    let (own, other) = compare((&small, write), Some((&small, upload)), 1, time).await?;
-    table.add(row("1", "edits of 4 KiB, one client", "separate uploads", per_second, 0.5), own, other);
+    for (name, files, call) in [("1.few", "ten", write_among_ten as Call), ("1", "1,000", write)] {
+        let (own, other) = compare((&small, call), Some((&small, upload)), 1, time).await?;
+        let work = format!("edits of 4 KiB among {files} files, one client");
+        table.add(row(name, &work, "separate uploads", per_second, 0.5), own, other);
+    }
     let (own, other) = compare((&small, write), kubo.as_ref().map(|kubo| (kubo, write as Call)), 32, time).await?;
-    table.add(row("32", "edits of 4 KiB, 32 clients", "Kubo", per_second, 1.0), own, other);
+    table.add(row("32", "edits of 4 KiB among 1,000 files, 32 clients", "Kubo", per_second, 1.0), own, other);
     for node in kubo.into_iter().chain([small]) {
         node.stop().await;
     }
