@@ -25,10 +25,16 @@ type State<'a> = (&'a Place, Option<Cid>);
 /// about the first of `states`. Every lock counts as held, and so do the tags of URLs without a state.
 fn has_true_list(text: &str, states: &[State<'_>]) -> bool {
     let (mut subject, mut is_in_list, mut is_true) = (states.first(), false, true);
-    for piece in text.split_inclusive(['(', ')', '>', ']']).map(str::trim) {
+    // URLs may contain parentheses and brackets.
+    let mut is_in_url = false;
+    let ends_piece = |character| {
+        is_in_url = character == '<' || (is_in_url && character != '>');
+        !is_in_url && "()>]".contains(character)
+    };
+    for piece in text.split_inclusive(ends_piece).map(str::trim) {
         let (word, item) = piece.split_at(piece.find(['<', '[']).unwrap_or(0));
         let is_negated = word.trim().eq_ignore_ascii_case("not");
-        let inner = item.trim_matches(['<', '>', '[', ']']);
+        let inner = item.get(1..item.len().saturating_sub(1)).unwrap_or_default();
         match item {
             "(" => (is_in_list, is_true) = (true, true),
             ")" if is_in_list && is_true => return true,
@@ -83,7 +89,7 @@ impl Call<'_> {
 
     /// Fails if `If` is false, and otherwise returns whether it has tags.
     fn check_lists(&self, states: &[State<'_>]) -> Result<bool> {
-        match self.header("if") {
+        match self.header("if").filter(|lists| !lists.is_empty()) {
             Some(lists) if !has_true_list(lists, states) => {
                 Err(Failure::new(StatusCode::PRECONDITION_FAILED, "no condition of the header If is true"))
             }
@@ -107,6 +113,7 @@ mod tests {
             ("(Not [TAG]) (<DAV:no-lock>)", false),
             ("<http://host/dav/notes/a> ([\"other\"])", false),
             ("<http://host/dav/notes/b> ([\"other\"])", true),
+            ("<http://host/dav/notes/a(1)[2]> ([\"other\"])", true),
             ("[TAG])", false),
         ] {
             assert_eq!(has_true_list(&text.replace("TAG", &etag(&cid)), &[(&place, Some(cid))]), expected, "{text}");
