@@ -142,6 +142,7 @@ impl Operations {
         }
         // Otherwise, the next edit would replace the version on which the link depends.
         if has_open_burst(&name, Timestamp::now()) {
+            self.find_below(user, current(&name), path).await?;
             let change = NameChange::CloseBurst(label.to_owned());
             name = self.cluster.change_name(user.requester(), change, Privacy::Public).await?;
         }

@@ -177,6 +177,7 @@ impl Registry {
             versions::check_members(&facts.settings, &facts.peers, EDITS_VERSION)?;
         }
         if is_edit
+            || matches!(change, Change::CloseBurst(_))
             || matches!(change, Change::Publish(_) | Change::Configure(_) | Change::Remove(_) | Change::Restore(_))
         {
             self.coordinator.check_writable()?;
