@@ -106,7 +106,10 @@ impl Operations {
     ) -> Result<Cid> {
         // The data is borrowed, so this task sends it.
         let mut sender = None;
-        let upload = self.start_add(user.clone(), ready(Ok(params)), |inputs| ready(drop(sender.replace(inputs))));
+        let upload = self.start_add(user.clone(), ready(Ok(params)), |inputs| {
+            sender = Some(inputs);
+            ready(())
+        });
         let sender = sender.ok_or_else(|| Error::internal("the upload has no input"))?;
         let sending = async move {
             let begin = stream::iter([Ok(Input::File { path: "".into(), attributes: Attributes::default() })]);
