@@ -27,6 +27,13 @@ use crate::index::{NameMatch, Query};
 /// Time for which requests share one search for private pins on silent peers.
 const OUTAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
 
+/// Whether content counts as private because an edit is about to link it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unlinked {
+    Counts,
+    IsIgnored,
+}
+
 #[derive(PartialEq)]
 struct Outage {
     silent: Vec<Vec<u8>>,
@@ -108,7 +115,7 @@ impl Operations {
                 return Ok(Privacy::Private);
             }
         }
-        Ok(Privacy::of(default.is_private() || self.is_known_as_private(user, root, None).await?))
+        Ok(Privacy::of(default.is_private() || self.is_known_as_private(user, root, Unlinked::Counts).await?))
     }
 
     /// Whether the pin with this CID keeps some of its blocks from strangers.
@@ -133,7 +140,7 @@ impl Operations {
         };
         let is_private = match pinfold_common::ids::optional_cid(&request.cid)? {
             Some(root) if !name.as_ref().is_some_and(is_settled) => {
-                self.is_private_for(requester.as_ref(), &root, None).await?
+                self.is_private_for(requester.as_ref(), &root, Unlinked::Counts).await?
             }
             Some(_) | None => false,
         };
@@ -151,28 +158,22 @@ impl Operations {
         Ok(default)
     }
 
-    /// The upload with the ID `ignored` does not count.
     pub(super) async fn is_private_for(
         &self,
         requester: Option<&Requester>,
         cid: &Cid,
-        ignored: Option<u64>,
+        unlinked: Unlinked,
     ) -> Result<bool> {
         let inherited = self.inherited_from_pin(requester, cid).await?;
         match inherited {
             Some(privacy) => Ok(privacy.is_private() && self.is_hidden(cid).await?),
-            None => self.is_known_as_private(requester, cid, ignored).await,
+            None => self.is_known_as_private(requester, cid, unlinked).await,
         }
     }
 
-    async fn is_known_as_private(
-        &self,
-        requester: Option<&Requester>,
-        cid: &Cid,
-        ignored: Option<u64>,
-    ) -> Result<bool> {
+    async fn is_known_as_private(&self, requester: Option<&Requester>, cid: &Cid, unlinked: Unlinked) -> Result<bool> {
         Ok(self.was_removed_in_private(requester, cid).await?
-            || self.is_within_private_beside(requester, cid, ignored).await?)
+            || self.is_within_private_beside(requester, cid, unlinked).await?)
     }
 
     /// Whether the user's last removed request for this content was private.
@@ -199,22 +200,22 @@ impl Operations {
     /// Whether a block belongs to pins or uploads that this user can see, or to removed private ones, and to no public
     /// one. Fails if only peers that do not answer can tell.
     pub(super) async fn is_within_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
-        self.is_within_private_beside(requester, cid, None).await
+        self.is_within_private_beside(requester, cid, Unlinked::Counts).await
     }
 
     async fn is_within_private_beside(
         &self,
         requester: Option<&Requester>,
         cid: &Cid,
-        ignored: Option<u64>,
+        unlinked: Unlinked,
     ) -> Result<bool> {
         if Verified::has_no_content(cid) {
             return Ok(false);
         }
         let tenant = requester.filter(|requester| requester.is_tenant).map(|requester| requester.user.clone());
-        let call = KeepersCall { cid: cid.to_bytes(), user: tenant.clone(), only_public: false };
-        let mut all = keepers(&self.cluster, &call).await;
-        all.uploads.retain(|id| Some(*id) != ignored);
+        let without_unlinked = unlinked == Unlinked::IsIgnored;
+        let call = KeepersCall { cid: cid.to_bytes(), user: tenant.clone(), only_public: false, without_unlinked };
+        let all = keepers(&self.cluster, &call).await;
         if all.exist() || all.was_private {
             return Ok(!keepers(&self.cluster, &KeepersCall { only_public: true, ..call }).await.exist());
         }

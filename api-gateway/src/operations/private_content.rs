@@ -228,7 +228,11 @@ impl Operations {
             return Some(format!("{what} stays public, because {whose}: {cid}"));
         }
         let user = viewer.tenant().map(str::to_owned);
-        let found = keepers(&self.cluster, &KeepersCall { cid: pin.cid.clone(), user, only_public: true }).await;
+        let found = keepers(
+            &self.cluster,
+            &KeepersCall { cid: pin.cid.clone(), user, only_public: true, ..KeepersCall::default() },
+        )
+        .await;
         let why = match found.pins.first() {
             Some(keeper) => format!("the public pin {} contains it", cid_from_bytes(keeper).ok()?),
             None if viewer.tenant().is_some() => return None,

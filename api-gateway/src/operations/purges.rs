@@ -119,8 +119,11 @@ impl Operations {
 
     /// Names a pin or an upload that has the root of the purged content among its blocks. A tenant learns only of the own.
     async fn keepers_note(&self, user: &User, cid: &Cid, ended: &[u64]) -> String {
-        let request =
-            KeepersCall { cid: cid.to_bytes(), user: user.viewer().tenant().map(str::to_owned), only_public: false };
+        let request = KeepersCall {
+            cid: cid.to_bytes(),
+            user: user.viewer().tenant().map(str::to_owned),
+            ..KeepersCall::default()
+        };
         let view = self.cluster.view();
         let asked = view.peerset.storing().map(|peer| {
             let mut holdings = self.cluster.streams().holdings(peer);

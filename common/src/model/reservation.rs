@@ -97,6 +97,14 @@ pub fn hash_for_edit(roots: &[Cid]) -> Vec<u8> {
     hash([&b"edit"[..], &hash_of_dags(roots)])
 }
 
+/// Whether this is the record of an upload that waits for an edit.
+pub fn is_for_edit(record: &Reservation) -> bool {
+    let roots: Vec<Cid> = record.roots.iter().filter_map(|root| cid_from_bytes(root).ok()).collect();
+    let mut expected = Reservation { key: hash_for_edit(&roots), ..Reservation::default() };
+    identify(&mut expected, record.account);
+    expected.key == record.key
+}
+
 /// A short hash of a block as one codec reads it, under which the records with this root are found.
 pub fn root_key(cid: &Cid) -> u64 {
     id_of_key(&hash([&cid.codec().to_be_bytes()[..], &cid.hash().to_bytes()])).unwrap_or_default()

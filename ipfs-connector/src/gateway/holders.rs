@@ -61,7 +61,7 @@ impl Holders {
         let Ok(Ok(_turn)) = timeout(TURN_DEADLINE, self.turns.acquire()).await else { return false };
         let ask = |peer: &PeerInfo| {
             let channel = self.channels.to(ServiceKind::Connector, &peer.peer_id, &peer.addresses.connector);
-            let request = traced(KeepersCall { cid: cid.to_bytes(), user: None, only_public: true });
+            let request = traced(KeepersCall { cid: cid.to_bytes(), only_public: true, ..KeepersCall::default() });
             async move { call("ask what needs a block", PEER_DEADLINE, HoldingsClient::new(channel).keepers(request)).await }
         };
         let view = self.peers.current();

@@ -160,9 +160,7 @@ impl Holdings for HoldingsService {
     }
 
     async fn keepers(&self, request: Request<KeepersCall>) -> Result<Response<KeepersReply>, Status> {
-        let KeepersCall { cid, user, only_public } = request.into_inner();
-        let reader = if only_public { Reader::Stranger } else { Reader::Member };
-        Ok(Response::new(self.0.collector.holds.keepers(&cid_from_bytes(&cid)?, user.as_deref(), reader).await?))
+        Ok(Response::new(self.0.collector.holds.keepers(request.get_ref()).await?))
     }
 
     async fn privacy(&self, request: Request<PrivacyCall>) -> Result<Response<PrivacyReply>, Status> {

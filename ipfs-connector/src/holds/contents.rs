@@ -7,18 +7,19 @@ use ipfs_node::Reader;
 use ipfs_node::Stage;
 use ipfs_unixfs::{is_leaf, stored_links};
 use pinfold_common::Cid;
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::privacy;
-use pinfold_common::model::reservation::{as_raw, root_key};
+use pinfold_common::model::reservation::{as_raw, is_for_edit, root_key};
 use pinfold_common::model::viewer::part_of_user;
 use pinfold_proto::connector::OverlapReply;
-use pinfold_proto::connector::{ContentsReply, KeepersReply};
+use pinfold_proto::connector::{ContentsReply, KeepersCall, KeepersReply};
 use pinfold_proto::types::Pin;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
 use super::Holds;
-use super::edits::is_of_edit;
+use super::edits::{is_of_edit, is_of_link};
 use crate::error::Result;
 use crate::hold_table::record_of;
 use crate::node::{IpfsNode, NodeError};
@@ -91,8 +92,9 @@ async fn list_in_kubo(node: &dyn IpfsNode, root: &Cid, found: &mpsc::Sender<Vec<
 }
 
 impl Holds {
-    /// `None` stands for all users.
-    pub async fn keepers(&self, cid: &Cid, user: Option<&str>, reader: Reader) -> Result<KeepersReply> {
+    pub async fn keepers(&self, request: &KeepersCall) -> Result<KeepersReply> {
+        let (cid, user) = (&cid_from_bytes(&request.cid)?, request.user.as_deref());
+        let reader = if request.only_public { Reader::Stranger } else { Reader::Member };
         let Some(node) = self.table.embedded() else { return Ok(KeepersReply::default()) };
         if reader != Reader::Member && !node.needed(&[*cid], reader).await?.iter().any(|(is_needed, _)| *is_needed) {
             return Ok(KeepersReply::default());
@@ -106,6 +108,9 @@ impl Holds {
             (Stage::UNPINNED.contains(&hold.stage) || is_of_edit(hold))
                 && user.is_none_or(|user| user == payer(&hold.user))
         });
+        if request.without_unlinked {
+            holds.retain(|hold| !is_of_link(hold) && !is_for_edit(&record_of(hold)));
+        }
         Ok(KeepersReply {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),

@@ -81,6 +81,11 @@ pub fn is_of_edit(hold: &Hold) -> bool {
     hold.stage == Stage::Waiting && holding_name(&hold.user).is_some()
 }
 
+/// Whether a hold keeps content that an edit is about to link.
+pub fn is_of_link(hold: &Hold) -> bool {
+    is_of_edit(hold) && Terms::of(hold).revision == 0
+}
+
 impl Holds {
     /// Finishes the upload of an edit.
     pub async fn hold_edit(

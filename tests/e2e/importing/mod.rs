@@ -126,11 +126,12 @@ async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
     ipfs(&["add", "--pin=false", "--to-files=/whole/0", file.to_str().unwrap()]);
     let tree = crate::proxy::as_kubo::Rpc(&embedded, crate::users::ANN);
     // The refused upload of a folder is private, which says nothing about its entries.
-    std::fs::write(&file, "unrelated").unwrap();
+    std::fs::write(&file, "secret").unwrap();
+    ipfs(&["add", "--pin=false", "--to-files=/whole/secret", file.to_str().unwrap()]);
     embedded.ctl_prints(0, &["add", "--private", file.to_str().unwrap()]).await;
     tree.ok(&format!("files/cp?arg=/ipfs/{mutable}&arg=/whole/taken&parents=true")).await;
     let (code, _, notes) = embedded.run_ctl(0, &["import", "kubo", "--into-files", &old.api]).await;
-    assert!(notes.contains("left out /whole/taken"), "{notes}");
+    assert!(notes.contains("left out /whole/taken") && notes.contains("left out /whole/secret"), "{notes}");
     assert!(code == 1 && notes.contains("left out /album/partial"), "{notes}");
     drop(old);
     assert_eq!(tree.ok("files/read?arg=/whole/0").await.text(), "without a pin");

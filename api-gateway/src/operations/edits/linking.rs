@@ -21,6 +21,7 @@ use crate::auth::User;
 use crate::cluster::WRITE_DEADLINE;
 use crate::operations::Operations;
 use crate::operations::add::for_edits::{Destinations, Held};
+use crate::operations::inheritance::Unlinked;
 
 /// Number of CIDs that one edit links at the same time.
 const PARALLEL_LINKS: usize = 8;
@@ -97,10 +98,10 @@ impl Operations {
         {
             cids.extend(links.iter().take(MAX_CHECKED_ENTRIES).map(|link| link.cid));
         }
-        let (requester, upload) = (user.requester(), self.upload_for_edit(user, cid));
+        let requester = user.requester();
         let requester = requester.as_ref();
         let check = |cid: Cid| async move {
-            if Verified::has_no_content(&cid) || !self.is_private_for(requester, &cid, Some(upload)).await? {
+            if Verified::has_no_content(&cid) || !self.is_private_for(requester, &cid, Unlinked::IsIgnored).await? {
                 return Ok(());
             }
             let label = &name.name;

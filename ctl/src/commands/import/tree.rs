@@ -117,8 +117,7 @@ impl Copier<'_> {
         if !ipfs_unixfs::is_identity(cid) {
             upload(self.client, self.kubo, cid, PinMode::Recursive, options.clone()).await?;
         }
-        // Kubo keeps nothing private, so the content gets the privacy of the tree.
-        self.client.edit(Edit::of(label).in_public().put(cid, path)).await.map(drop)
+        self.client.edit(Edit::of(label).put(cid, path)).await.map(drop)
     }
 
     async fn copy(&self, path: &str, cid: &Cid) -> Outcome<Step> {
