@@ -78,17 +78,17 @@ async fn a_block_that_was_read_before_its_removal_is_not_served_from_memory() {
     };
 
     let read_at = store.hidings();
-    assert!(is_in_memory(&pinned[1], read_at));
+    assert!(is_in_memory(&pinned[2], read_at));
     store.pin_removed(pinned[0].cid()).await.unwrap();
     store.settle().await.unwrap();
-    assert!(!is_in_memory(&pinned[1], read_at), "after the removal of a pin");
+    assert!(!is_in_memory(&pinned[2], read_at), "after the removal of a pin");
 
     let read_at = store.hidings();
     store.end_holds(&[hold], Release::Unpinned).await.unwrap();
     store.settle().await.unwrap();
-    assert!(!is_in_memory(&held[1], read_at), "after the end of a hold");
+    assert!(!is_in_memory(&held[2], read_at), "after the end of a hold");
 
     let read_at = store.hidings();
     assert_eq!(collect(&store, Cutoff::Age(0)).await, 8);
-    assert!(!is_in_memory(&held[1], read_at), "after a collection");
+    assert!(!is_in_memory(&held[2], read_at), "after a collection");
 }
