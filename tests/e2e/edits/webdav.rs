@@ -124,6 +124,11 @@ async fn an_interrupted_or_outdated_put_changes_nothing() {
     let outdated = format!("</dav/notes/a> ([{first}])");
     dav.expect(412, "MOVE notes/new", &[("Destination", "/dav/notes/a"), ("If", &outdated)], b"").await;
     dav.expect(412, "DELETE notes/a", &[("If-Match", first)], b"").await;
+    dav.expect(412, "PUT notes/a", &[("If-None-Match", first), ("If-None-Match", "*")], b"third").await;
+    dav.expect(412, "PUT notes/%C3%BC", &[("If", &format!("</dav/notes/ü> ([{first}])"))], b"third").await;
+    dav.expect(412, "LOCK notes/b", &[("If-Match", first)], b"<lockinfo xmlns='DAV:'><owner/></lockinfo>").await;
+    dav.expect(412, "PROPPATCH notes/a", &[("If-Match", first)], b"<propertyupdate xmlns='DAV:'/>").await;
+    dav.expect(412, "GET notes/a", &[("If", &outdated)], b"").await;
     dav.expect(400, "PUT notes/a", &[("X-Expected-Entity-Length", "9")], b"third").await;
     let address = &cluster.peer(0).api;
     for sent_bytes in [10, 2_000_000] {

@@ -59,7 +59,8 @@ fn cid_of(resource: &Resource) -> Option<Cid> {
 impl Call<'_> {
     /// `resource` is what the path of the request has now.
     pub(super) fn conditions(&self, resource: &Resource) -> Result<Vec<Change>> {
-        let (required, excluded) = (self.header("if-match"), self.header("if-none-match"));
+        let (required, excluded) = (self.list_header("if-match"), self.list_header("if-none-match"));
+        let (required, excluded) = (required.as_deref(), excluded.as_deref());
         let latest = self.header("if-unmodified-since").filter(|_| required.is_none()).and_then(dates::parse);
         let (path, cid) = (self.place.path.clone(), cid_of(resource));
         let modified_at = resource.found.as_ref().map(|found| dates::modified_at(&resource.folder.name, found));
@@ -88,9 +89,9 @@ impl Call<'_> {
     }
 
     /// Fails if `If` is false, and otherwise returns whether it has tags.
-    fn check_lists(&self, states: &[State<'_>]) -> Result<bool> {
-        match self.header("if").filter(|lists| !lists.is_empty()) {
-            Some(lists) if !has_true_list(lists, states) => {
+    pub(super) fn check_lists(&self, states: &[State<'_>]) -> Result<bool> {
+        match self.list_header("if") {
+            Some(lists) if !has_true_list(&lists, states) => {
                 Err(Failure::new(StatusCode::PRECONDITION_FAILED, "no condition of the header If is true"))
             }
             lists => Ok(lists.is_some_and(|lists| lists.contains('['))),

@@ -35,8 +35,10 @@ impl Call<'_> {
         let resource = self.resource().await.map_err(Failure::of_destination)?;
         resource.check_changeable()?;
         self.operations.check_editable(&self.user, &self.place.name).await?;
+        self.conditions(&resource)?;
         let is_renewal = elements.is_empty();
-        let token = if is_renewal { self.header("if").and_then(token_in) } else { Some(new_token()) };
+        let lists = self.list_header("if");
+        let token = if is_renewal { lists.as_deref().and_then(token_in) } else { Some(new_token()) };
         let token = token.ok_or_else(|| Failure::invalid("LOCK needs a body, or the header If with its token"))?;
 
         let mut status = StatusCode::OK;

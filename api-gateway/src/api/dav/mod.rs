@@ -143,6 +143,13 @@ impl Call<'_> {
         self.head.headers.get(name).map(|value| value.to_str().unwrap_or_default().trim())
     }
 
+    /// All lines of a header that is a list, whatever bytes they have. `None` if there is nothing in it.
+    fn list_header(&self, name: &str) -> Option<String> {
+        let lines = self.head.headers.get_all(name).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
+        let separator = if name == "if" { " " } else { "," };
+        Some(Vec::from_iter(lines).join(separator)).filter(|text| !text.trim().is_empty())
+    }
+
     fn key(&self) -> failed_puts::Key {
         (self.user.name().to_owned(), self.place.href(false))
     }
@@ -159,6 +166,7 @@ impl Call<'_> {
         }
         let resource = self.resource().await?;
         let found = resource.existing()?;
+        self.check_lists(&[(&self.place, Some(found.cid))])?;
         let source = self.operations.file_source(&self.user, found.cid, disconnect(self.head))?;
         let name = self.place.path.last().map_or(self.place.name.as_str().into(), |last| String::from_utf8_lossy(last));
         let url = self.place.href(false);

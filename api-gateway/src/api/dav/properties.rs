@@ -161,8 +161,10 @@ impl Call<'_> {
         if self.place.name.is_empty() {
             self.place.check_is_within_name()?;
         }
-        let is_folder = self.resource().await?.existing()?.is_folder();
+        let resource = self.resource().await?;
+        let is_folder = resource.existing()?.is_folder();
         self.operations.check_editable(&self.user, &self.place.name).await?;
+        self.conditions(&resource)?;
 
         let (ignored, refused): (Vec<&Element>, Vec<&Element>) =
             elements.iter().filter(|element| element.depth == 3).partition(|element| element.namespace == WINDOWS);
