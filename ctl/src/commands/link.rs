@@ -45,6 +45,7 @@ pub async fn run(global: &Global, arguments: Link) -> Outcome {
         (Meaning::OwnName | Meaning::ForeignName, Some(name)) if !name.contains('@') => Top::Name(name.to_owned()),
         _ => Top::Cid(path.root.to_bytes()),
     };
+    let is_to_name = matches!(top, Top::Name(_));
     let request = CreateDownloadLinkRequest {
         top: Some(top),
         path: path.segments.into_iter().map(String::into_bytes).collect(),
@@ -65,6 +66,9 @@ pub async fn run(global: &Global, arguments: Link) -> Outcome {
 
     output::print(&format!("{url}\n"))?;
     output::note(format_args!("everybody who has this link can read until {expire_at}; `ctl link --end-all` ends it"));
+    if is_to_name {
+        output::note("it ends earlier if this content changes and the name no longer keeps the present version");
+    }
     if arguments.url.is_none() && ["//127.", "//localhost", "//[::1]"].iter().any(|host| base.contains(host)) {
         output::note("this address works only on this machine; name another with --url");
     }
