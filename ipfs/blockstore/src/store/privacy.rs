@@ -69,12 +69,15 @@ impl Store {
         self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
     }
 
-    /// Whether a block is left from a private pin or upload that has ended. That of a failed upload has no time.
+    /// Whether a block is left from a private pin or upload that has ended. That of a failed upload has no time. If a
+    /// new upload holds the block, the garbage that links to it still tells.
     pub async fn has_removed_private(&self, cid: &Cid) -> Result<bool> {
         let query = concat!(
             "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
             block_id!("j.value"),
-            " WHERE b.private AND b.holds = 0 AND b.size IS NOT NULL AND b.released_at > ?)"
+            " CROSS JOIN blocks g NOT INDEXED ON g.id IN (SELECT b.id UNION ALL SELECT parent / 8 FROM links INDEXED BY parents
+                WHERE child BETWEEN b.id * 8 AND b.id * 8 + 7 AND parent > 0 LIMIT 1000)
+            WHERE b.private AND g.private AND g.holds = 0 AND g.size IS NOT NULL AND g.released_at > ?)"
         );
         let query = sqlx::query_scalar(query).bind(key_list([Key::of(cid)])).bind(RESCUED_AT);
         self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
