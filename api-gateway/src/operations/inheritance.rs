@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ipfs_unixfs::Verified;
 use pinfold_common::content_address::other_version;
-use pinfold_common::ids::Cid;
+use pinfold_common::ids::{Cid, cid_from_bytes};
 use pinfold_common::model::names::pinned;
 use pinfold_common::model::pin::{Exposure, PinRequest, Privacy};
 use pinfold_common::model::privacy;
@@ -212,7 +212,7 @@ impl Operations {
         if Verified::has_no_content(cid) {
             return Ok(false);
         }
-        let tenant = requester.filter(|requester| requester.is_tenant).map(|requester| requester.user.clone());
+        let tenant = tenant_of(requester);
         let without_unlinked = unlinked == Unlinked::IsIgnored;
         let call = KeepersCall { cid: cid.to_bytes(), user: tenant.clone(), only_public: false, without_unlinked };
         let all = keepers(&self.cluster, &call).await;
@@ -227,6 +227,15 @@ impl Operations {
             return Err(Error::rejected(why));
         }
         Ok(false)
+    }
+
+    /// Whether this user sees a public pin above this content, which has therefore published all of it.
+    pub(super) async fn is_within_public(&self, requester: Option<&Requester>, cid: &Cid) -> bool {
+        let call =
+            KeepersCall { cid: cid.to_bytes(), user: tenant_of(requester), only_public: true, ..Default::default() };
+        // A pin of the same block may be a direct one.
+        let is_above = |pin: &Vec<u8>| cid_from_bytes(pin).is_ok_and(|pin| pin.hash() != cid.hash());
+        keepers(&self.cluster, &call).await.pins.iter().any(is_above)
     }
 
     /// Whether all copies of a private pin may be on silent peers.
@@ -264,4 +273,8 @@ impl Operations {
 
 fn user_of(requester: Option<&Requester>) -> &str {
     requester.map_or("", |requester| &requester.user)
+}
+
+fn tenant_of(requester: Option<&Requester>) -> Option<String> {
+    requester.filter(|requester| requester.is_tenant).map(|requester| requester.user.clone())
 }

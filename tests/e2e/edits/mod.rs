@@ -1,5 +1,6 @@
 //! Changes single files of names, with `ctl files` and over gRPC.
 
+mod privacy;
 mod pruning;
 mod trees;
 mod webdav;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use ipfs_unixfs::content::{load, read_block};
+use ipfs_unixfs::content::read_block;
 use ipfs_unixfs::edit::Change;
-use ipfs_unixfs::{Entity, EntityKind, Verified, codec, dag_pb_links, inline_data};
+use ipfs_unixfs::{Entity, EntityKind, codec, dag_pb_links, inline_data};
 use pinfold_common::model::names::part_holder;
 use pinfold_common::model::pin::{PinOptions, PinRequest, Privacy};
 use pinfold_common::model::reservation::{hash_for_edit, identify};
@@ -21,12 +21,9 @@ use crate::auth::User;
 use crate::cluster::WRITE_DEADLINE;
 use crate::operations::Operations;
 use crate::operations::add::for_edits::{Destinations, Held};
-use crate::operations::inheritance::Unlinked;
 
 /// Number of CIDs that one edit links at the same time.
 const PARALLEL_LINKS: usize = 8;
-/// Maximum number of the entries of a linked folder whose privacy is checked.
-const MAX_CHECKED_ENTRIES: usize = 1000;
 /// The pin with which content is fetched ends after this time, even if this peer has failed.
 const FETCH_SECONDS: i64 = 24 * 3600;
 
@@ -40,9 +37,7 @@ impl Operations {
         let name = self.rehearse_edit(user, &edit.name).await?;
         let destinations = Destinations::of(&self.uploads, &self.cluster, &name).await?;
         let link_one = async |cid: Cid| {
-            if !edit.is_public {
-                self.check_not_private(user, &name, cid).await?;
-            }
+            self.check_consent(user, &name, edit, cid).await?;
             self.link_one(user, &name, &destinations, cid, abandoned).await
         };
         // A fetch that is dropped would leave its pin, so all of them run to their end.
@@ -85,32 +80,6 @@ impl Operations {
     async fn hold_linked(&self, name: &Name, destinations: &Destinations, cid: Cid) -> Result<Held> {
         let link = |destinations: Destinations| async move { destinations.link(cid, self.stored_blocks()).await };
         destinations.clone().with(&self.cluster, name, link).await
-    }
-
-    /// Fails if this content would become public by omission. Several files arrive as one folder, so its entries count too.
-    async fn check_not_private(&self, user: &User, name: &Name, cid: Cid) -> Result<()> {
-        if name.private || !self.has_had_private() {
-            return Ok(());
-        }
-        let mut cids = vec![cid];
-        if self.cluster.view().has_private
-            && let Ok(Entity { kind: EntityKind::Directory(links), .. }) = load(&self.stored_blocks(), &cid).await
-        {
-            cids.extend(links.iter().take(MAX_CHECKED_ENTRIES).map(|link| link.cid));
-        }
-        let requester = user.requester();
-        let requester = requester.as_ref();
-        let check = |cid: Cid| async move {
-            if Verified::has_no_content(&cid) || !self.is_private_for(requester, &cid, Unlinked::IsIgnored).await? {
-                return Ok(());
-            }
-            let label = &name.name;
-            Err(Error::rejected(format!(
-                "nothing was changed, because {cid} is private, and the name {label} is public; say --public \
-                 to `ctl files cp` or `put`"
-            )))
-        };
-        stream::iter(cids).map(check).buffer_unordered(PARALLEL_LINKS).boxed().try_collect().await
     }
 
     /// The ID of the upload with which a user may have brought this content.

@@ -1,10 +1,11 @@
 //! Edits: changes some entries of the folder to which a name points. All ways to change files lead here.
 //!
-//! [`linking`] first brings the content that an edit links to the peers of the name. The edit then joins the queue of its
-//! name, from which [`batch`] commits many edits together. [`files`] makes an edit out of the bytes of a file, and
-//! [`recent`] saves reads.
+//! [`linking`] first brings the content that an edit links to the peers of the name, if [`consent`] allows it. The edit
+//! then joins the queue of its name, from which [`batch`] commits many edits together. [`files`] makes an edit out of the
+//! bytes of a file, and [`recent`] saves reads.
 
 mod batch;
+mod consent;
 mod files;
 mod linking;
 mod recent;
@@ -41,6 +42,8 @@ pub struct Edit {
     pub creates_name: bool,
     /// Whether private content may be put into a public name, and whether a created name is public.
     pub is_public: bool,
+    /// Whether the same request has added the linked content. All entries are public then, unless the root is private.
+    follows_add: bool,
     /// All blocks of small files, which are stored together with the folder blocks.
     blocks: Vec<Block>,
 }
@@ -53,6 +56,10 @@ impl Edit {
     /// For content whose bytes have come with the request. It has the privacy of the name, whoever else keeps the same.
     pub fn of_sent(name: &str, changes: Vec<Change>) -> Edit {
         Edit { is_public: true, ..Edit::of(name, changes) }
+    }
+
+    pub fn of_added(name: &str, changes: Vec<Change>) -> Edit {
+        Edit { follows_add: true, ..Edit::of(name, changes) }
     }
 
     /// Makes a private name that keeps times, unless it exists.

@@ -29,7 +29,7 @@ pub struct Arguments {
     /// Leave out the files that match this rule, as in .gitignore; repeatable
     #[arg(long, value_name = "RULE")]
     ignore: Vec<String>,
-    /// Put even files that are private elsewhere into a public name
+    /// Put files into a public name even if their CIDs are private elsewhere
     #[arg(long)]
     public: bool,
 }

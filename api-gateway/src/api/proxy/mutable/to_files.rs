@@ -64,7 +64,7 @@ impl ToFiles {
             Change::Put { target: Target { cid: *cid, dag_bytes: 0 }, to: to(&path, IfExists::Fail, false) }
         };
         for entries in self.entries.chunks(MAX_CHANGES) {
-            let edit = Edit::of(&self.tree, entries.iter().map(put).collect());
+            let edit = Edit::of_added(&self.tree, entries.iter().map(put).collect());
             self.operations.edit(&self.user, edit).await.map_err(|error| in_kubos_words(error, &context))?;
         }
         Ok(())

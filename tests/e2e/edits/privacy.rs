@@ -1,0 +1,87 @@
+//! Private content goes into a public name only with consent.
+
+use pinfold_common::security::tls::ServiceKind;
+use pinfold_proto::connector::KeepersCall;
+use pinfold_proto::connector::holdings_client::HoldingsClient;
+use pinfold_test_http::{Part, Request};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::{TestCluster, internal_channel};
+
+use super::{refusal, status_for_strangers, write};
+use crate::privacy::assert_hidden;
+use crate::proxy::as_kubo::Rpc;
+use crate::users::ANN;
+
+/// The name `site` is public, and stores neither times nor CIDs of version 1, like `ctl add`.
+async fn with_site() -> (TestCluster, tempfile::TempDir) {
+    let (cluster, local) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    write(local.path(), "site/index.html", "hello");
+    let site = local.path().join("site");
+    cluster.ctl_prints(0, &["publish", "--profile=unixfs-v0-2015", "site", site.to_str().unwrap()]).await;
+    (cluster, local)
+}
+
+async fn add(cluster: &TestCluster, arguments: &[&str]) -> String {
+    cluster.ctl_prints(0, &[&["add", "-Q"], arguments].concat()).await.trim().to_owned()
+}
+
+async fn assert_refused(cluster: &TestCluster, arguments: &[&str], secret: &str) {
+    let said = refusal(cluster, &[&["files", "put"], arguments, &["site/"]].concat()).await;
+    assert!(said.contains(&format!("{secret} is private")), "{said}");
+    assert_hidden(cluster, &[secret.to_owned()]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_file_is_found_in_nested_and_sharded_folders() {
+    let (cluster, local) = with_site().await;
+    let file = write(local.path(), "nested/a/b/secret", "secret");
+    let secret = add(&cluster, &["--private", &file]).await;
+    write(local.path(), "sharded/secret", "secret");
+    for number in 0..950 {
+        write(local.path(), &format!("sharded/{number:0>250}"), "same");
+    }
+    let [nested, sharded] = ["nested", "sharded"].map(|name| local.path().join(name).to_str().unwrap().to_owned());
+    assert_refused(&cluster, &["-r", &nested], &secret).await;
+    assert_refused(&cluster, &["-r", &sharded], &secret).await;
+
+    cluster.ctl_prints(0, &["files", "put", "--public", "-r", &nested, "site/"]).await;
+    cluster.settle().await;
+    cluster.ctl_prints(0, &["files", "put", &file, "site/"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_files_of_a_removed_private_pin_stay_private_and_those_of_a_refused_edit_do_not() {
+    let (cluster, local) = with_site().await;
+    let file = write(local.path(), "papers/tax", "secret");
+    let secret = add(&cluster, &["--only-hash", &file]).await;
+    let papers = add(&cluster, &["--private", "-r", local.path().join("papers").to_str().unwrap()]).await;
+    cluster.ctl_prints(0, &["pin", "rm", &papers]).await;
+    cluster.settle().await;
+
+    let harmless = write(local.path(), "harmless", "harmless");
+    assert_refused(&cluster, &[&file], &secret).await;
+    assert_refused(&cluster, &[&file, &harmless], &secret).await;
+    let cid = add(&cluster, &["--only-hash", &harmless]).await.parse::<cid::Cid>().unwrap().to_bytes();
+    let holdings = HoldingsClient::new(internal_channel(cluster.peer(0), ServiceKind::Connector));
+    eventually("the refused upload has ended", async || {
+        let call = KeepersCall { cid: cid.clone(), ..KeepersCall::default() };
+        holdings.clone().keepers(call).await.unwrap().into_inner().uploads.is_empty()
+    })
+    .await;
+    assert_eq!(status_for_strangers(&cluster, &add(&cluster, &[&harmless]).await).await, 200);
+    assert_refused(&cluster, &[&file], &secret).await;
+}
+
+/// Like any `add`, it publishes all of a new folder, so a refusal would come too late.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_add_to_files_is_refused_only_if_it_is_private() {
+    let (cluster, local) = with_site().await;
+    let client = Rpc(&cluster, ANN);
+    let secret = add(&cluster, &["--private", &write(local.path(), "secret", "secret")]).await;
+    let alone = Request::line("POST /api/v0/add?to-files=/alone").multipart(&[Part::file("secret", b"secret")]);
+    assert!(alone.send(&cluster.port(0, "api.ipfsproxy")).await.is_err(), "the response breaks off");
+    assert_hidden(&cluster, std::slice::from_ref(&secret)).await;
+
+    client.send("add?to-files=/folder", &[Part::file("folder/secret", b"secret")]).await;
+    assert_eq!(client.ok("files/read?arg=/folder/secret").await.text(), "secret");
+}
