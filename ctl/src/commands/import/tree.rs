@@ -69,7 +69,11 @@ pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
     let root: Stat = kubo.json("files/stat?arg=/").await.map_err(unreadable)?;
     let mut target = None;
     if run == Run::Real {
-        let label = client.edit(Edit::of_own_tree()).await?.name;
+        let tree = client.edit(Edit::of_own_tree()).await?;
+        let label = tree.name;
+        if !tree.private {
+            output::note(format_args!("your tree is public; `ctl name set {label} --private` changes that"));
+        }
         let options = client.options_for_edit(&label).await?;
         target = Some((label, options));
     }
