@@ -114,15 +114,13 @@ impl Duties {
         cids.extend_from_slice(changed);
         let items = self.store.get(&cids).await?;
         let now = Instant::now();
-        let mut rows = Vec::new();
-        for cid in &cids {
-            let item = items.get(cid);
-            let announced = item.filter(|item| candidates.announces(item) && item.public_mode().is_some());
-            if announced.is_none_or(|item| pacing.admit(item, now)) {
-                rows.push((&**cid, item));
-            }
+        let announced = |cid| items.get(cid).filter(|item| candidates.announces(item) && item.public_mode().is_some());
+        for cid in cids.iter().filter(|cid| announced(*cid).is_none()) {
+            pacing.note_gone(cid);
         }
-        self.set(candidates, rows.into_iter(), true).await
+        let due: Vec<_> =
+            cids.iter().filter(|cid| announced(*cid).is_none_or(|item| pacing.admit(item, now))).collect();
+        self.set(candidates, due.into_iter().map(|cid| (&**cid, items.get(cid))), true).await
     }
 
     async fn update(&self, candidates: &Candidates, cids: &[Vec<u8>]) -> Result<()> {
