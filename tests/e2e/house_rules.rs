@@ -150,12 +150,13 @@ fn modules_of_the_gateway_depend_downwards() {
     const SHARED: [&str; 5] =
         ["api::downloads", "api::multipart", "api::pin_options", "api::pipeline", "api::revocation"];
     let all = [&SHARED[..], &["auth", "cluster", "config", "operations"]].concat();
-    let web = [&all[..], &["api::web"]].concat();
-    let allowed: [(&str, &[&str]); 16] = [
+    let [web, proxy] = ["api::web", "api::proxy"].map(|own| [&all[..], &[own]].concat());
+    let allowed: [(&str, &[&str]); 17] = [
+        ("api/dav", &all),
         ("api/web", &web),
         ("api/rest", &all),
         ("api/pinning", &all),
-        ("api/proxy", &all),
+        ("api/proxy", &proxy),
         ("api/pipeline", &["api::revocation", "auth"]),
         ("api/grpc", &["api::revocation", "auth", "cluster", "operations"]),
         ("api/downloads", &["operations"]),
@@ -195,14 +196,16 @@ fn operations_that_change_something_are_in_the_audit_log() {
         "require_admin_or_self(",
         "require_admin_or_person(",
     ];
-    const READING: [&str; 5] = ["users", "removed_users", "tokens", "require_owner", "chosen_removals"];
+    const READING: [&str; 6] =
+        ["users", "removed_users", "tokens", "require_owner", "chosen_removals", "check_editable"];
+    const RECORDING: [&str; 4] = ["audit::", "record_each(", "self.edit(", "self.configure_name("];
     let mut recorded = 0;
     for (file, text) in rust_files("api-gateway/src/operations").iter().filter(|(file, _)| !file.contains("tests")) {
         for function in code_of(file, text).split("fn ").skip(1) {
             let name = function.split(['(', '<']).next().unwrap_or_default();
             let is_restricted = RESTRICTED.iter().any(|check| function.contains(check));
             if is_restricted && !READING.contains(&name) {
-                let is_recorded = function.contains("audit::") || function.contains("record_each(");
+                let is_recorded = RECORDING.iter().any(|call| function.contains(call));
                 assert!(is_recorded, "{file}: {name} does not write to the audit log");
                 recorded += 1;
             }

@@ -7,7 +7,6 @@ use pinfold_proto::consensus::CommitEdit;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{Burst, Name, NameVersion};
 
-use super::publishing::next_number;
 use super::records::next_sequence;
 use super::settings::MAX_VERSIONS;
 
@@ -17,6 +16,10 @@ const PAUSE_SECONDS: u64 = 60;
 const MAX_BURST_SECONDS: u64 = 24 * 3600;
 /// Time for which the version of an edited name stays after it has been replaced.
 const KEPT_SECONDS: i64 = 7 * 24 * 3600;
+
+pub fn next_number(name: &Name) -> u64 {
+    name.versions.first().map_or(0, |current| current.number).saturating_add(1)
+}
 
 pub fn check_editable(name: &Name) -> Result<()> {
     check_published(name)?;

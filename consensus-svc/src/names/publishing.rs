@@ -6,6 +6,8 @@ use pinfold_common::{Code, Error, Result};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{Name, NameVersion, PublishName, Shape};
 
+use super::bursts::next_number;
+
 /// Maximum number of versions that wait to be unpinned.
 const MAX_RELEASED: usize = 1000;
 const MAX_PREVIEWS: usize = 10;
@@ -62,10 +64,6 @@ pub fn publish(name: &mut Name, request: &PublishName, user: &str, now: Timestam
 /// A rollback or a promotion does not say how its version was made.
 fn known_shape(name: &Name, cid: &CidBytes) -> Option<Shape> {
     name.previews.iter().chain(&name.versions).find(|version| version.cid() == cid)?.shape.clone()
-}
-
-pub fn next_number(name: &Name) -> u64 {
-    name.versions.first().map_or(0, |current| current.number).saturating_add(1)
 }
 
 /// The CID to which the name points when it has moved.

@@ -57,6 +57,10 @@ impl Call<'_> {
     }
 }
 
+pub(super) fn is_immutable(path: &str) -> bool {
+    path.starts_with("/ipfs/")
+}
+
 /// Returns the block in which a path ends.
 pub(super) async fn end_of(blocks: &PathReader, path: &str) -> Result<Cid> {
     Ok(blocks.follow(path).await?.cid)

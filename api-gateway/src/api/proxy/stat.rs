@@ -6,8 +6,7 @@ use pinfold_common::{Cid, Code, Error, Result};
 use serde::Serialize;
 
 use super::Call;
-use super::files::end_of;
-use super::mutable::is_immutable;
+use super::files::{end_of, is_immutable};
 use super::respond::{self, Answer};
 use crate::api::multipart::go_mode;
 use crate::operations::PathReader;

@@ -11,16 +11,14 @@ use pinfold_proto::api::create_download_link_request::Top;
 
 use super::Web;
 use super::controls::{button, hidden, select, token};
-use super::folders::{parse_path, path_value};
 use super::layout::{Content, Pace, Section};
+use super::paths::{parse_path, path_value};
 use super::respond::{Answer, redirect};
-use super::routes::ROOT;
+use super::routes::{FILES, ROOT};
 use super::text::time;
 use super::visitor::Visitor;
 use crate::api::downloads::{FilePath, disconnect};
 
-/// The files of a CID are below this path.
-pub const FILES: &str = "/ui/content/";
 const DAY_SECONDS: u64 = 24 * 3600;
 const LINK_DAYS: [(u64, &str); 4] = [(1, "for a day"), (7, "for a week"), (30, "for 30 days"), (365, "for a year")];
 

@@ -141,7 +141,7 @@ fn entry_link(root: &Cid, folder: &[String], name: &str, entry: &Entry) -> Marku
                 a href=(files_page(&entry.cid.to_string())) { (name) "/" }
             }
             EntryKind::Folder => a href=(folder_page(root, &[folder, &[name.to_owned()]].concat())) { (name) "/" },
-            EntryKind::File { .. } => a href={ (downloads::FILES) (entry.cid) "/" (encoded(name)) } { (name) },
+            EntryKind::File { .. } => a href={ (super::routes::FILES) (entry.cid) "/" (encoded(name)) } { (name) },
             EntryKind::Symlink { target } => { (name) " " small { "→ " (target) } }
             EntryKind::Other => (name),
         }

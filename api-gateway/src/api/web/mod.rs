@@ -19,6 +19,7 @@ mod live;
 mod names;
 mod observed;
 mod overview;
+mod paths;
 mod peer;
 mod peers;
 mod picture;
@@ -150,7 +151,7 @@ impl Web {
         let visitor = Visitor { user, form_token, host: host_of(head) };
         let revoked = || self.access_control.revocation(&visitor.user);
         let outcome = match *head.method() {
-            Method::GET | Method::HEAD if path.starts_with(downloads::FILES) => {
+            Method::GET | Method::HEAD if path.starts_with(routes::FILES) => {
                 downloads::serve_file(self, &visitor, &head.clone().into_parts().0).await
             }
             Method::GET | Method::HEAD => self.show(&visitor, path, head.uri().query().unwrap_or_default()).await,

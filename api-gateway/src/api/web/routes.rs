@@ -2,6 +2,8 @@
 
 /// All pages are below this path. The REST API has no routes there.
 pub const ROOT: &str = "/ui/";
+/// The files of a CID are below this path.
+pub const FILES: &str = "/ui/content/";
 
 /// A page. Opening it changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

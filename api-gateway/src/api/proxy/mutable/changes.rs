@@ -6,9 +6,9 @@ use ipfs_unixfs::edit::{Change, EditError, IfExists, Target, path_text};
 use pinfold_common::formats::json::append_go_json;
 use pinfold_common::{Cid, Code, Error, Result};
 
-use super::{MISSING, Place, TAKEN, failure, in_kubos_words, is_immutable, to};
+use super::{MISSING, Place, TAKEN, failure, in_kubos_words, to};
 use crate::api::proxy::Call;
-use crate::api::proxy::files::end_of;
+use crate::api::proxy::files::{end_of, is_immutable};
 use crate::api::proxy::respond::{self, Answer};
 use crate::api::proxy::stat::visit_all;
 

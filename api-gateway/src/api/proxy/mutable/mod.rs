@@ -53,10 +53,6 @@ impl Place {
     }
 }
 
-pub(super) fn is_immutable(path: &str) -> bool {
-    path.starts_with("/ipfs/")
-}
-
 fn to(path: &Path, if_exists: IfExists, makes_parents: bool) -> Destination {
     Destination { path: path.clone(), if_exists, makes_parents, name_within: None }
 }

@@ -11,9 +11,10 @@ use pinfold_common::model::names::is_tree;
 use pinfold_common::query::Query;
 use pinfold_common::{Error, Result};
 
-use super::address::{folder_page, parse_path};
+use super::address::folder_page;
 use crate::api::web::Web;
 use crate::api::web::add::receive;
+use crate::api::web::paths::parse_path;
 use crate::api::web::respond::{Answer, redirect};
 use crate::api::web::visitor::Visitor;
 use crate::operations::Edit;

@@ -8,10 +8,11 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::types::NameVersion;
 
 use super::Opened;
-use super::address::{content_url, path_value, version_page};
+use super::address::{content_url, version_page};
 use super::icons::is_picture;
 use crate::api::web::controls::{Tone, hidden, input, tag};
 use crate::api::web::downloads::link_form;
+use crate::api::web::paths::path_value;
 use crate::api::web::text::{size, time};
 use crate::operations::Found;
 

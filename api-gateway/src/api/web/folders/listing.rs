@@ -11,11 +11,12 @@ use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 
 use super::Opened;
-use super::address::{content_url, in_url, path_value, with_path};
+use super::address::{content_url, in_url, with_path};
 use super::icons::{icon, is_picture};
 use crate::api::web::add::upload_controls;
 use crate::api::web::controls::{hidden, input, token};
 use crate::api::web::downloads::link_form;
+use crate::api::web::paths::path_value;
 use crate::api::web::publishing::page_of;
 use crate::api::web::text::{count, size, time};
 use crate::operations::Found;

@@ -17,12 +17,13 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::Permission;
 
-pub use self::address::{folder_page, parse_path, path_value, version_page};
+pub use self::address::{folder_page, version_page};
 pub use self::changes::{change, create, upload};
 pub use self::icons::folder_icon;
 use super::Web;
 use super::controls::{hidden, token};
 use super::layout::{Content, Pace, Section};
+use super::paths::{parse_path, path_value};
 use super::privacy;
 use super::publishing::page_of;
 use super::routes::ROOT;
