@@ -90,7 +90,7 @@ impl Call<'_> {
 
     /// Fails if `If` is false, and otherwise returns whether it has tags.
     pub(super) fn check_lists(&self, states: &[State<'_>]) -> Result<bool> {
-        match self.list_header("if") {
+        match self.list_header("if").filter(|lists| !lists.trim().is_empty()) {
             Some(lists) if !has_true_list(&lists, states) => {
                 Err(Failure::new(StatusCode::PRECONDITION_FAILED, "no condition of the header If is true"))
             }

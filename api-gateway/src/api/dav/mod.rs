@@ -143,11 +143,11 @@ impl Call<'_> {
         self.head.headers.get(name).map(|value| value.to_str().unwrap_or_default().trim())
     }
 
-    /// All lines of a header that is a list, whatever bytes they have. `None` if there is nothing in it.
+    /// All lines of a header that is a list, whatever bytes they have.
     fn list_header(&self, name: &str) -> Option<String> {
         let lines = self.head.headers.get_all(name).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
         let separator = if name == "if" { " " } else { "," };
-        Some(Vec::from_iter(lines).join(separator)).filter(|text| !text.trim().is_empty())
+        self.head.headers.contains_key(name).then(|| Vec::from_iter(lines).join(separator))
     }
 
     fn key(&self) -> failed_puts::Key {
