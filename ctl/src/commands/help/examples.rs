@@ -60,6 +60,7 @@ const EXAMPLES: &[&str] = &[
     "ctl name key import blog blog.key",
     "ctl name key renew blog",
     "ctl name promote blog",
+    "ctl name prune photos --purge",
     "ctl name rm blog",
     "ctl name rollback blog --to 3",
     "ctl name set blog --keep 10",
