@@ -79,7 +79,7 @@ const ROWS: &[(Api, &str, u16, &str)] = &[
     (Proxy, "POST /api/v0/%zz", 400, "error parsing path: "),
     (Proxy, "POST /api/v0/config/show", 501, "config/show: the IPFS proxy does not support this call"),
     (Proxy, "POST /api/v0/shutdown", 501, "shutdown: "),
-    (Proxy, "POST /api/v0/files/write?arg=/a", 501, "files/write: "),
+    (Proxy, "POST /api/v0/files/write?arg=/a", 400, "request Content-Type isn't multipart/form-data"),
     (Proxy, "POST /api/v0/../pins/{cid}", 501, "../pins/"),
     (Proxy, "POST /api/v0/{2000}", 501, "nnn"),
     // Pins.

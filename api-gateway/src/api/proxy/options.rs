@@ -270,7 +270,7 @@ mod tests {
             "cid-version=0&mode=420&mtime=-16&only-hash=true&pin=false&wrap-with-directory=true&replication=2";
         assert_eq!(normalized(Command::Add, query).unwrap(), expected);
         assert_eq!(normalized(Command::PinAdd, "arg=a&n=b&arg=c").unwrap(), "name=b&arg=a&arg=c");
-        for query in ["nocopy", "inline=True", "to-files=false", "n=true&only-hash=false", "pin=yes", "mode=09"] {
+        for query in ["nocopy", "inline=True", "n=true&only-hash=false", "pin=yes", "mode=09"] {
             assert!(normalized(Command::Add, query).is_err(), "{query}");
         }
     }
