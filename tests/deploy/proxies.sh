@@ -164,8 +164,8 @@ for name in nginx caddy traefik; do
   start_proxy $name
   check_http
   check_ctl
-  check_webdav
   check_deployed_settings $name
+  check_webdav
   stop "$proxy"
 done
 

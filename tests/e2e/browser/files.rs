@@ -38,7 +38,7 @@ async fn files_are_dropped_moved_renamed_deleted_and_brought_back() {
     person.tab.wait_for("document.querySelector('.entries')?.innerText.includes('holiday')").await;
     person.open("names/photos/files").await;
     person.tab.drop_file(".drop", &local.path().join("notes.txt")).await;
-    person.tab.wait_for("location.search.includes('done=')").await;
+    person.tab.wait_for_text("The files are stored.").await;
     assert_eq!(cluster.ctl_prints(0, &["cat", "photos/notes.txt"]).await, "The lake was warm.");
     person.tab.click("New folder").await;
     person.tab.fill("Name", "best").await;
