@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use ipfs_unixfs::Verified;
 use pinfold_common::content_address::other_version;
-use pinfold_common::ids::{Cid, cid_from_bytes};
+use pinfold_common::ids::Cid;
 use pinfold_common::model::names::pinned;
 use pinfold_common::model::pin::{Exposure, PinRequest, Privacy};
 use pinfold_common::model::privacy;
+use pinfold_common::model::requests::is_direct;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::KeepersCall;
@@ -26,13 +27,6 @@ use crate::index::{NameMatch, Query};
 
 /// Time for which requests share one search for private pins on silent peers.
 const OUTAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
-
-/// Whether content counts as private because an edit is about to link it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unlinked {
-    Counts,
-    IsIgnored,
-}
 
 #[derive(PartialEq)]
 struct Outage {
@@ -115,7 +109,7 @@ impl Operations {
                 return Ok(Privacy::Private);
             }
         }
-        Ok(Privacy::of(default.is_private() || self.is_known_as_private(user, root, Unlinked::Counts).await?))
+        Ok(Privacy::of(default.is_private() || self.is_known_as_private(user, root).await?))
     }
 
     /// Whether the pin with this CID keeps some of its blocks from strangers.
@@ -140,7 +134,7 @@ impl Operations {
         };
         let is_private = match pinfold_common::ids::optional_cid(&request.cid)? {
             Some(root) if !name.as_ref().is_some_and(is_settled) => {
-                self.is_private_for(requester.as_ref(), &root, Unlinked::Counts).await?
+                self.is_private_for(requester.as_ref(), &root).await?
             }
             Some(_) | None => false,
         };
@@ -158,33 +152,46 @@ impl Operations {
         Ok(default)
     }
 
-    pub(super) async fn is_private_for(
-        &self,
-        requester: Option<&Requester>,
-        cid: &Cid,
-        unlinked: Unlinked,
-    ) -> Result<bool> {
-        let inherited = self.inherited_from_pin(requester, cid).await?;
-        match inherited {
+    async fn is_private_for(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
+        match self.inherited_from_pin(requester, cid).await? {
             Some(privacy) => Ok(privacy.is_private() && self.is_hidden(cid).await?),
-            None => self.is_known_as_private(requester, cid, unlinked).await,
+            None => self.is_known_as_private(requester, cid).await,
         }
     }
 
-    async fn is_known_as_private(&self, requester: Option<&Requester>, cid: &Cid, unlinked: Unlinked) -> Result<bool> {
-        Ok(self.was_removed_in_private(requester, cid).await?
-            || self.is_within_private_beside(requester, cid, unlinked).await?)
+    /// Whether an edit would publish some of this content. Unlike a pin, it cannot inherit that only the root is public.
+    pub(super) async fn needs_consent(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
+        let is_private = match self.inherited_from_pin(requester, cid).await? {
+            Some(Privacy::Public) if self.is_pinned_whole_in_public(cid).await? => return Ok(false),
+            Some(Privacy::Private) => self.is_hidden(cid).await?,
+            Some(Privacy::Public) | None => self.was_removed_in_private(requester, cid).await?,
+        };
+        let call = KeepersCall { for_consent: true, ..keepers_call(requester, cid) };
+        Ok((is_private || self.has_keepers(requester, cid, &call).await?) && !self.has_public_keepers(call).await)
     }
 
-    /// Whether the user's last removed request for this content was private.
+    async fn is_pinned_whole_in_public(&self, cid: &Cid) -> Result<bool> {
+        let is_whole = |pin: Pin| !is_direct(pin.max_depth) && privacy::exposure(&pin) == Exposure::All;
+        Ok(self.existing(cid).await?.is_some_and(is_whole))
+    }
+
+    async fn is_known_as_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
+        Ok(self.was_removed_in_private(requester, cid).await? || self.is_within_private(requester, cid).await?)
+    }
+
     async fn was_removed_in_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
+        Ok(self.privacy_at_removal(requester, cid).await? == Some(Privacy::Private))
+    }
+
+    /// The privacy of the user's last removed request for this content.
+    async fn privacy_at_removal(&self, requester: Option<&Requester>, cid: &Cid) -> Result<Option<Privacy>> {
         let mut own = Vec::new();
         for cid in [*cid].into_iter().chain(other_version(cid)) {
             own.extend(removals(&self.cluster, cid.to_bytes(), Some(user_of(requester))).await?);
         }
         cover_versions(&self.cluster, &mut own).await?;
         let last = own.into_iter().max_by_key(|removal| removal.index);
-        Ok(last.and_then(|removal| removal.pin).is_some_and(|pin| privacy::is_private(&pin)))
+        Ok(last.and_then(|removal| removal.pin).map(|pin| Privacy::of(privacy::is_private(&pin))))
     }
 
     /// A pin under the other version of the CID has the same blocks.
@@ -200,26 +207,26 @@ impl Operations {
     /// Whether a block belongs to pins or uploads that this user can see, or to removed private ones, and to no public
     /// one. Fails if only peers that do not answer can tell.
     pub(super) async fn is_within_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
-        self.is_within_private_beside(requester, cid, Unlinked::Counts).await
+        let call = keepers_call(requester, cid);
+        Ok(self.has_keepers(requester, cid, &call).await? && !self.has_public_keepers(call).await)
     }
 
-    async fn is_within_private_beside(
-        &self,
-        requester: Option<&Requester>,
-        cid: &Cid,
-        unlinked: Unlinked,
-    ) -> Result<bool> {
+    async fn has_public_keepers(&self, call: KeepersCall) -> bool {
+        keepers(&self.cluster, &KeepersCall { only_public: true, ..call }).await.exist()
+    }
+
+    /// Removed private ones count too.
+    async fn has_keepers(&self, requester: Option<&Requester>, cid: &Cid, call: &KeepersCall) -> Result<bool> {
         if Verified::has_no_content(cid) {
             return Ok(false);
         }
-        let tenant = tenant_of(requester);
-        let without_unlinked = unlinked == Unlinked::IsIgnored;
-        let call = KeepersCall { cid: cid.to_bytes(), user: tenant.clone(), only_public: false, without_unlinked };
-        let all = keepers(&self.cluster, &call).await;
-        if all.exist() || all.was_private {
-            return Ok(!keepers(&self.cluster, &KeepersCall { only_public: true, ..call }).await.exist());
+        let all = keepers(&self.cluster, call).await;
+        // The garbage of a public pin also becomes private, with the next upload that has it.
+        if all.exist() || (all.was_private && self.privacy_at_removal(requester, cid).await? != Some(Privacy::Public)) {
+            return Ok(true);
         }
 
+        let tenant = call.user.clone();
         if !all.silent.is_empty() && self.has_private_only_on(Outage { silent: all.silent, tenant }).await? {
             let why = "this content may be part of a private pin whose peers do not answer; \
                 try again, or say --private or --public";
@@ -227,15 +234,6 @@ impl Operations {
             return Err(Error::rejected(why));
         }
         Ok(false)
-    }
-
-    /// Whether this user sees a public pin above this content, which has therefore published all of it.
-    pub(super) async fn is_within_public(&self, requester: Option<&Requester>, cid: &Cid) -> bool {
-        let call =
-            KeepersCall { cid: cid.to_bytes(), user: tenant_of(requester), only_public: true, ..Default::default() };
-        // A pin of the same block may be a direct one.
-        let is_above = |pin: &Vec<u8>| cid_from_bytes(pin).is_ok_and(|pin| pin.hash() != cid.hash());
-        keepers(&self.cluster, &call).await.pins.iter().any(is_above)
     }
 
     /// Whether all copies of a private pin may be on silent peers.
@@ -275,6 +273,7 @@ fn user_of(requester: Option<&Requester>) -> &str {
     requester.map_or("", |requester| &requester.user)
 }
 
-fn tenant_of(requester: Option<&Requester>) -> Option<String> {
-    requester.filter(|requester| requester.is_tenant).map(|requester| requester.user.clone())
+fn keepers_call(requester: Option<&Requester>, cid: &Cid) -> KeepersCall {
+    let tenant = requester.filter(|requester| requester.is_tenant).map(|requester| requester.user.clone());
+    KeepersCall { cid: cid.to_bytes(), user: tenant, ..KeepersCall::default() }
 }

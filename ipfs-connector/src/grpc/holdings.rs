@@ -15,7 +15,7 @@ use pinfold_proto::connector::{
     ProvidesReply, RemaindersCall, RemaindersReply, RemoveBlockCall, RemoveBlockReply, VerifyCall,
 };
 use pinfold_proto::connector::{OverlapCall, OverlapReply};
-use pinfold_proto::connector::{PrivacyCall, PrivacyReply};
+use pinfold_proto::connector::{PrivacyCall, PrivacyReply, SuspectsCall, SuspectsReply};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;
@@ -161,6 +161,11 @@ impl Holdings for HoldingsService {
 
     async fn keepers(&self, request: Request<KeepersCall>) -> Result<Response<KeepersReply>, Status> {
         Ok(Response::new(self.0.collector.holds.keepers(request.get_ref()).await?))
+    }
+
+    async fn suspects(&self, request: Request<SuspectsCall>) -> Result<Response<SuspectsReply>, Status> {
+        check_count(request.get_ref().entries.len())?;
+        Ok(Response::new(self.0.collector.holds.suspects(request.get_ref()).await?))
     }
 
     async fn privacy(&self, request: Request<PrivacyCall>) -> Result<Response<PrivacyReply>, Status> {

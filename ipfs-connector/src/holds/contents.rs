@@ -10,16 +10,17 @@ use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::payer;
 use pinfold_common::model::privacy;
+use pinfold_common::model::requests::Requests;
 use pinfold_common::model::reservation::{as_raw, is_for_edit, root_key};
 use pinfold_common::model::viewer::part_of_user;
 use pinfold_proto::connector::OverlapReply;
-use pinfold_proto::connector::{ContentsReply, KeepersCall, KeepersReply};
+use pinfold_proto::connector::{ContentsReply, KeepersCall, KeepersReply, SuspectsCall, SuspectsReply};
 use pinfold_proto::types::Pin;
 use prost::Message as _;
 use tokio::sync::mpsc;
 
 use super::Holds;
-use super::edits::{is_of_edit, is_of_link};
+use super::edits::{is_of_edit, is_of_link, is_public};
 use crate::error::Result;
 use crate::hold_table::record_of;
 use crate::node::{IpfsNode, NodeError};
@@ -100,22 +101,29 @@ impl Holds {
             return Ok(KeepersReply::default());
         }
         let holders = node.holders(&owned::readings(&as_raw(cid))).await?;
-        let counts =
-            |item: &Item| owned::belongs_to(item, user) && (reader == Reader::Member || is_public_for(item, user));
+        let counts = |item: &Item| owned::belongs_to(item, user) && has_matching_request(item, request);
         let pins = owned::select(&self.tracker, holders.pins(), counts).await?;
         let mut holds = self.table.get(&holders.holds()).await?;
         holds.retain(|hold| {
             (Stage::UNPINNED.contains(&hold.stage) || is_of_edit(hold))
                 && user.is_none_or(|user| user == payer(&hold.user))
         });
-        if request.without_unlinked {
+        if request.for_consent {
             holds.retain(|hold| !is_of_link(hold) && !is_for_edit(&record_of(hold)));
+            holds.retain(|hold| !request.only_public || is_public(hold));
         }
         Ok(KeepersReply {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
             was_private: user.is_none() && node.store().has_removed_private(cid).await?,
         })
+    }
+
+    pub async fn suspects(&self, request: &SuspectsCall) -> Result<SuspectsReply> {
+        let Some(node) = self.table.embedded() else { return Ok(SuspectsReply::default()) };
+        let entries = request.entries.iter().map(|cid| cid_from_bytes(cid)).collect::<Result<Vec<_>, _>>()?;
+        let suspects = node.store().suspects(&cid_from_bytes(&request.root)?, &entries).await?;
+        Ok(SuspectsReply { entries: suspects.iter().map(Cid::to_bytes).collect() })
     }
 }
 
@@ -133,8 +141,18 @@ pub async fn overlap(node: &EmbeddedNode, newer: Cid, older: Option<Cid>) -> Res
     Ok(OverlapReply { newer_bytes, shared_bytes: apart_bytes.saturating_sub(size(&[newer, older]).await?) })
 }
 
-/// Whether a pin has a public request, of this user if there is one.
-fn is_public_for(item: &Item, user: Option<&str>) -> bool {
-    let public = Pin::decode(item.pin.as_slice()).ok().and_then(privacy::public_part);
-    public.is_some_and(|pin| user.is_none_or(|user| part_of_user(&pin, user).is_some()))
+/// Whether a pin has a request of the kind and the user that the call asks for.
+fn has_matching_request(item: &Item, call: &KeepersCall) -> bool {
+    if !call.only_public && !call.for_consent {
+        return true;
+    }
+    let mut part = Pin::decode(item.pin.as_slice()).ok();
+    if call.only_public {
+        part = part.and_then(privacy::public_part);
+    }
+    if let Some(user) = &call.user {
+        part = part.and_then(|pin| part_of_user(&pin, user));
+    }
+    let is_recursive = |pin: &Pin| Requests::without_labels(pin).0.iter().any(|request| !request.is_direct());
+    part.is_some_and(|pin| !call.for_consent || is_recursive(&pin))
 }

@@ -20,7 +20,7 @@ use pinfold_proto::types::Name;
 
 use super::{CALL_DEADLINE, Holds};
 use crate::error::Result;
-use crate::hold_table::parse_cids;
+use crate::hold_table::{parse_cids, record_of};
 use crate::tracker::pinned_holds::without_pending;
 
 /// What a peer has of the roots of an edit.
@@ -84,6 +84,11 @@ pub fn is_of_edit(hold: &Hold) -> bool {
 /// Whether a hold keeps content that an edit is about to link.
 pub fn is_of_link(hold: &Hold) -> bool {
     is_of_edit(hold) && Terms::of(hold).revision == 0
+}
+
+/// For the hold of an edit, or of an upload without a pin.
+pub fn is_public(hold: &Hold) -> bool {
+    if is_of_edit(hold) { Terms::of(hold).is_public } else { !record_of(hold).private }
 }
 
 impl Holds {

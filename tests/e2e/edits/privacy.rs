@@ -6,6 +6,7 @@ use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TestCluster, internal_channel};
+use pinfold_tests::content;
 
 use super::{refusal, status_for_strangers, write};
 use crate::privacy::assert_hidden;
@@ -70,6 +71,33 @@ async fn the_files_of_a_removed_private_pin_stay_private_and_those_of_a_refused_
     .await;
     assert_eq!(status_for_strangers(&cluster, &add(&cluster, &[&harmless]).await).await, 200);
     assert_refused(&cluster, &[&file], &secret).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_public_root_block_is_no_consent_for_the_rest() {
+    let (cluster, local) = with_site().await;
+    let file = write(local.path(), "films/own/film", content::bytes(1, 600_000));
+    let [films, own] = ["films", "films/own"].map(|name| local.path().join(name).to_str().unwrap().to_owned());
+    add(&cluster, &["--private", "-r", &films]).await;
+    for path in [&file, &own] {
+        let cid = add(&cluster, &["--only-hash", "-r", path]).await;
+        cluster.ctl_prints(0, &["pin", "add", "--public", "--wait", "--mode=direct", &cid]).await;
+        let said = refusal(&cluster, &["files", "cp", &cid, "site/copy"]).await;
+        assert!(said.contains("is private"), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_public_pin_is_public_when_it_is_added_again() {
+    let (cluster, local) = with_site().await;
+    let file = write(local.path(), "films/film", content::bytes(1, 6_000_000));
+    let film = add(&cluster, &[&file]).await;
+    let films = add(&cluster, &["--private", "-r", local.path().join("films").to_str().unwrap()]).await;
+    for cid in [&films, &film] {
+        cluster.ctl_prints(0, &["pin", "rm", cid]).await;
+        cluster.settle().await;
+    }
+    assert_eq!(status_for_strangers(&cluster, &add(&cluster, &[&file]).await).await, 200);
 }
 
 /// Like any `add`, it publishes all of a new folder, so a refusal would come too late.

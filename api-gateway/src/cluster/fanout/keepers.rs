@@ -1,7 +1,9 @@
 //! Asks the peers which pins and uploads have a block.
 
+use std::collections::BTreeSet;
+
 use futures::future::join_all;
-use pinfold_proto::connector::KeepersCall;
+use pinfold_proto::connector::{KeepersCall, SuspectsCall};
 
 use super::Patience;
 use crate::cluster::Cluster;
@@ -43,4 +45,16 @@ pub async fn keepers(cluster: &Cluster, call: &KeepersCall) -> Keepers {
         }
     }
     all
+}
+
+/// The entries about which it is worth asking [`keepers`]. If a peer does not answer, that is all of them.
+pub async fn suspects(cluster: &Cluster, call: &SuspectsCall) -> BTreeSet<Vec<u8>> {
+    let view = cluster.view();
+    let asked = view.peerset.storing().map(|peer| async move {
+        let mut holdings = cluster.streams().holdings(peer);
+        let request = holdings.suspects(call.clone());
+        let reply = cluster.silent_peers.ask(&peer.peer_id, Patience::Short, "look for private entries", request).await;
+        reply.map_or_else(|_| call.entries.clone(), |reply| reply.entries)
+    });
+    join_all(asked).await.into_iter().flatten().collect()
 }

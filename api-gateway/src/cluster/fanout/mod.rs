@@ -34,7 +34,7 @@ pub use gc::{gc, gc_stream};
 pub use graph::graph;
 pub use held::{approve, held};
 pub use hung_peers::HungPeers;
-pub use keepers::keepers;
+pub use keepers::{keepers, suspects};
 pub use listing::{ListingRequest, recover_all, status_all};
 pub use log_levels::log_levels;
 pub use patience::{Patience, SilentPeers};

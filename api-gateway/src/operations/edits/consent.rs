@@ -4,15 +4,17 @@ use std::collections::{BTreeSet, VecDeque};
 use std::future::ready;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use ipfs_unixfs::content::{list, load};
-use ipfs_unixfs::{Verified, codec};
+use ipfs_unixfs::content::{EntryKind, describe, list, load};
+use ipfs_unixfs::{Link, Verified};
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::{Cid, Error, Result};
+use pinfold_proto::connector::SuspectsCall;
 use pinfold_proto::types::Name;
 
 use super::Edit;
 use crate::auth::User;
+use crate::cluster::fanout::suspects;
 use crate::operations::Operations;
-use crate::operations::inheritance::Unlinked;
 
 /// Maximum number of the entries below a linked folder that are checked.
 const MAX_CHECKED_ENTRIES: usize = 1000;
@@ -24,14 +26,16 @@ impl Operations {
         if edit.is_public || name.private || !self.has_had_private() {
             return Ok(());
         }
-        let cids = if edit.follows_add { BTreeSet::from([cid]) } else { self.with_entries(cid).await };
+        let mut cids = vec![cid];
+        let entries = if edit.follows_add { BTreeSet::new() } else { self.first_entries(cid).await };
+        if !entries.is_empty() {
+            let call = SuspectsCall { root: cid.to_bytes(), entries: entries.iter().map(Cid::to_bytes).collect() };
+            cids.extend(suspects(&self.cluster, &call).await.iter().filter_map(|cid| cid_from_bytes(cid).ok()));
+        }
         let requester = user.requester();
         let requester = requester.as_ref();
         let check = |cid: Cid| async move {
-            if Verified::has_no_content(&cid)
-                || !self.is_private_for(requester, &cid, Unlinked::IsIgnored).await?
-                || self.is_within_public(requester, &cid).await
-            {
+            if Verified::has_no_content(&cid) || !self.needs_consent(requester, &cid).await? {
                 return Ok(());
             }
             let label = &name.name;
@@ -43,21 +47,25 @@ impl Operations {
         stream::iter(cids).map(check).buffer_unordered(PARALLEL_CHECKS).boxed().try_collect().await
     }
 
-    /// The root and its first entries, level by level, as far as the peers have them.
-    async fn with_entries(&self, root: Cid) -> BTreeSet<Cid> {
-        let mut found = BTreeSet::from([root]);
+    /// Goes through a folder level by level, as far as the peers have it.
+    async fn first_entries(&self, root: Cid) -> BTreeSet<Cid> {
+        let blocks = self.stored_blocks();
+        let mut found = BTreeSet::new();
         let mut unopened = VecDeque::from([root]);
         let mut room = MAX_CHECKED_ENTRIES;
         while room > 0
             && let Some(cid) = unopened.pop_front()
         {
-            let Ok(entity) = load(&self.stored_blocks(), &cid).await else { continue };
-            let links = list(self.stored_blocks(), entity.kind).take(room).filter_map(|link| ready(link.ok()));
-            for link in links.collect::<Vec<_>>().await {
-                room -= 1;
-                if found.insert(link.cid) && link.cid.codec() == codec::DAG_PB {
-                    unopened.push_back(link.cid);
+            let Ok(entity) = load(&blocks, &cid).await else { continue };
+            let links = list(blocks.clone(), entity.kind).take(room).filter_map(|link| ready(link.ok()));
+            let mut links: Vec<Link> = links.collect().await;
+            room -= links.len();
+            links.retain(|link| found.insert(link.cid));
+            match describe(&blocks, &links).await {
+                Ok(entries) => {
+                    unopened.extend(entries.iter().filter(|one| one.kind == EntryKind::Folder).map(|one| one.cid));
                 }
+                Err(_) => unopened.extend(links.iter().map(|link| link.cid)),
             }
         }
         found

@@ -83,6 +83,25 @@ impl Store {
         self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
     }
 
+    /// Picks those of the `entries` below `root` that may be private for a reason of their own: they have a pin or a hold,
+    /// have been released, or have a parent that is not among the private ones of these blocks.
+    pub async fn suspects(&self, root: &Cid, entries: &[Cid]) -> Result<Vec<Cid>> {
+        let query = concat!(
+            "WITH listed AS MATERIALIZED (SELECT j.key, b.id, b.private, b.released_at
+                FROM json_each(?1) j CROSS JOIN blocks b ON b.id = ",
+            block_id!("j.value"),
+            ") SELECT key FROM listed l WHERE (private AND released_at > ?2)
+                OR EXISTS (SELECT 1 FROM links INDEXED BY parents
+                    WHERE child BETWEEN l.id * 8 AND l.id * 8 + 7 AND parent < 0)
+                OR (private AND EXISTS (SELECT 1 FROM links INDEXED BY parents
+                    WHERE child BETWEEN l.id * 8 AND l.id * 8 + 7 AND parent / 8 NOT IN (SELECT id FROM listed WHERE private)))"
+        );
+        let query =
+            sqlx::query_scalar(query).bind(key_list(entries.iter().chain([root]).map(Key::of))).bind(RESCUED_AT);
+        let found: Vec<u32> = self.shared.run("look up blocks", query.fetch_all(&self.shared.database.readers)).await?;
+        Ok(found.into_iter().filter_map(|position| entries.get(position as usize).copied()).collect())
+    }
+
     /// Looks at no more than `max_rows` nodes below `root`.
     pub async fn public_part(&self, root: &Cid, max_rows: u32) -> Result<PublicPart> {
         let has_all_privacy = self.has_all_privacy().await?;

@@ -92,3 +92,22 @@ async fn a_block_that_was_read_before_its_removal_is_not_served_from_memory() {
     assert_eq!(collect(&store, Cutoff::Age(0)).await, 8);
     assert!(!is_in_memory(&held[2], read_at), "after a collection");
 }
+
+#[tokio::test]
+async fn only_entries_that_something_else_has_are_suspects() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let (earlier, new) = (tree(0, 3), tree(2, 3));
+    let cids: Vec<Cid> = new.iter().map(|block| *block.cid()).collect();
+    let hold = store.open_hold();
+    put(&store, &new, &hold).await;
+    store.save_hold(Hold::default(), &cids[..1], Privacy::Private, Some(&hold)).await.unwrap();
+    store.settle().await.unwrap();
+    assert_eq!(store.suspects(&cids[0], &cids[1..]).await.unwrap(), []);
+
+    let other = [parent(7, &[earlier[1].clone(), new[2].clone()]), earlier[1].clone()];
+    let hold = store.open_hold();
+    put(&store, &other, &hold).await;
+    store.settle().await.unwrap();
+    assert_eq!(store.suspects(&cids[0], &cids[1..]).await.unwrap(), [cids[2]]);
+}
