@@ -48,7 +48,7 @@ for file in "${python_source[@]}"; do
   check mypy --strict --ignore-missing-imports --follow-imports=silent --cache-dir target/mypy "$file"
 done
 [ ${#typescript[@]} = 0 ] || check eslint --config tests/lint/eslint.config.cjs --max-warnings 0 "${typescript[@]}"
-[ ${#typescript_source[@]} = 0 ] || check tsc --noEmit --strict --skipLibCheck --target es2022 --module nodenext \
+[ ${#typescript_source[@]} = 0 ] || check tsc --noEmit --strict --skipLibCheck --target es2025 --module nodenext \
   --types node --typeRoots "${NODE_PATH:-node_modules}/@types" "${typescript_source[@]}"
 check actionlint
 exit $status

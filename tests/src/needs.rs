@@ -25,7 +25,7 @@ pub enum Need {
     Kubo,
     /// Node.js with the npm package `kubo-rpc-client`, installed globally or below `NODE_PATH`.
     KuboRpcClient,
-    /// Node.js 22 with the npm package `helia`, installed globally or below `NODE_PATH`.
+    /// Node.js 26 with the npm package `helia`, installed globally or below `NODE_PATH`.
     Helia,
     /// The npm package `@helia/verified-fetch`, installed globally or below `NODE_PATH`.
     VerifiedFetch,
