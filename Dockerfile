@@ -2,7 +2,7 @@
 # base images:
 #   docker build --build-arg BUILD_IMAGE=… --build-arg RUNTIME_IMAGE=… .
 # The build image needs Rust, a C compiler and make.
-ARG BUILD_IMAGE=rust:1-bookworm
+ARG BUILD_IMAGE=rust:1.100-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 FROM ${BUILD_IMAGE} AS build

@@ -35,6 +35,7 @@ use crate::tracker::store::Policy;
 
 /// The IPFS node of this peer.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a process has only one")]
 pub enum Backend {
     Kubo(KuboConfig),
     Embedded(EmbeddedConfig),

@@ -16,7 +16,7 @@ use pinfold_tests::content::identity_cid;
 use pinfold_tests::pins;
 use pinfold_tests::rest::Rest;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 

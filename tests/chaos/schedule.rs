@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::fault::{Fault, TargetRole};
 use crate::network::Direction;
@@ -45,7 +45,7 @@ pub fn rounds(seed: u64, count: usize, possible: impl Fn(&Fault) -> bool) -> Vec
     (0..count)
         .map(|_| {
             let overlapping = random.random_range(1..=2);
-            let mut chosen: Vec<Fault> = faults.choose_multiple(&mut random, overlapping).copied().collect();
+            let mut chosen: Vec<Fault> = faults.sample(&mut random, overlapping).copied().collect();
             // Do not combine a disk error with other faults. It takes effect only during a write, and with another
             // fault, the cluster may have no majority and accept no writes.
             if let Some(error) = chosen.iter().copied().find(|fault| matches!(fault, Fault::DiskError(..))) {

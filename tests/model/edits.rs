@@ -14,7 +14,7 @@ use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::content;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 const PEERS: usize = 3;
 const CLIENTS: u64 = 6;

@@ -17,7 +17,7 @@ use pinfold_proto::api::{self, add_reply, add_request, entry};
 use pinfold_tests::content;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::MissedTickBehavior;
 
 use crate::attempts::SoakError;
@@ -52,7 +52,7 @@ pub async fn run(world: &World<'_>) -> Result<Infallible, SoakError> {
         ticks.tick().await;
         add(world, number).await?;
         let existing = readable(world);
-        for file in existing.choose_multiple(&mut random, READS) {
+        for file in existing.sample(&mut random, READS) {
             check(world, &world.cluster, file).await?;
         }
     }

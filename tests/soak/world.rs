@@ -9,7 +9,7 @@ use pinfold_tests::needs::{self, Need};
 use pinfold_tests::swarm::Swarm;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::accounts::add_administrator;
 use crate::alerts::Disturbances;

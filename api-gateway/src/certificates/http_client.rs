@@ -10,7 +10,9 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use pinfold_common::{http_client, text};
-use reqwest::{Certificate, Client};
+use reqwest::Client;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 const MAX_ANSWER_BYTES: usize = 1024 * 1024;
@@ -20,14 +22,15 @@ pub struct AcmeClient(Client);
 impl AcmeClient {
     /// Creates a client that trusts the public certificate authorities and those in `ca_file`.
     pub fn new(ca_file: Option<&Path>) -> Result<AcmeClient, String> {
-        let mut builder = http_client::builder().timeout(DEADLINE);
+        let mut authorities = http_client::authorities();
         if let Some(path) = ca_file {
             let unusable = |error: &dyn std::fmt::Display| format!("read {}: {error}", path.display());
             let pem = text::read_to_string(path).map_err(|error| unusable(&error))?;
-            for certificate in Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| unusable(&error))? {
-                builder = builder.add_root_certificate(certificate);
+            for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+                authorities.add(certificate.map_err(|error| unusable(&error))?).map_err(|error| unusable(&error))?;
             }
         }
+        let builder = http_client::trusting(http_client::builder().timeout(DEADLINE), authorities);
         builder.build().map(AcmeClient).map_err(|error| error.to_string())
     }
 }

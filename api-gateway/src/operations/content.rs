@@ -88,7 +88,7 @@ impl Operations {
             Some(root) => self.cluster.arrivals.read(&self.awaited(user, root, ARRIVAL_TIME), find).await?,
             None => find().await?,
         };
-        Ok(found.map_ok(move |(peer, block)| (Some(peer).filter(|_| !is_tenant), block)).boxed())
+        Ok(found.map_ok(move |(peer, block)| ((!is_tenant).then_some(peer), block)).boxed())
     }
 
     pub(super) fn awaited(&self, user: &User, root: Cid, max_time: Duration) -> Awaited {

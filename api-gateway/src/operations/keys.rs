@@ -166,8 +166,7 @@ impl Operations {
         };
         // The name would have kept the content beyond the expiry of its owner's pin.
         let kept = Kept { name: own.is_some(), metadata: true, origins: true, ..Kept::default() };
-        let requester =
-            Some(Requester { user: owner.to_owned(), ..Requester::default() }).filter(|_| !owner.is_empty());
+        let requester = (!owner.is_empty()).then_some(Requester { user: owner.to_owned(), ..Requester::default() });
         self.pin(user, PinRequest { options, kept, requester, ..PinRequest::new(cid) }, Vec::new()).await.map(drop)
     }
 }

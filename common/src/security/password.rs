@@ -2,9 +2,8 @@
 
 use std::io::{BufRead as _, IsTerminal as _};
 
-use argon2::Argon2;
-use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
-use rand::RngCore as _;
+use argon2::{Argon2, PasswordHash, PasswordHasher as _, PasswordVerifier as _};
+use rand::Rng as _;
 
 use crate::{Error, Result, text};
 
@@ -31,8 +30,7 @@ pub fn hash(password: &str) -> Result<String> {
     let failed = |error: argon2::password_hash::Error| Error::internal(format!("hash a password: {error}"));
     let mut salt = [0; SALT_BYTES];
     rand::rng().fill_bytes(&mut salt);
-    let salt = SaltString::encode_b64(&salt).map_err(failed)?;
-    Ok(Argon2::default().hash_password(password.as_bytes(), &salt).map_err(failed)?.to_string())
+    Ok(Argon2::default().hash_password_with_salt(password.as_bytes(), &salt).map_err(failed)?.to_string())
 }
 
 /// Whether a password matches a hash. Takes as long as [`hash`].

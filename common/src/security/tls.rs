@@ -295,7 +295,7 @@ pub(crate) fn peer_of_certificate(certificate: &CertificateDer<'_>) -> Result<Pe
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    crate::http_client::crypto_provider()
 }
 
 fn server_config(

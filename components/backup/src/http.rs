@@ -37,7 +37,7 @@ struct Service {
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        let builder = http_client::builder().http1_only().redirect(reqwest::redirect::Policy::none());
+        let builder = http_client::http1_only(http_client::builder()).redirect(reqwest::redirect::Policy::none());
         let client = builder.connect_timeout(CONNECT_DEADLINE).timeout(REQUEST_DEADLINE).build();
         let client = client.map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?;
         Ok(HttpClient::new(Service {

@@ -54,7 +54,7 @@ pub struct Connector(TlsConnector);
 
 impl Connector {
     pub fn new(trust: Trust) -> Result<Connector, String> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = pinfold_common::http_client::crypto_provider();
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?;

@@ -27,7 +27,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// Configures TLS with the certificate of a public port, and reloads the certificate until `shutdown`. Connections
 /// between peers use the cluster's own CA instead.
 pub fn acceptor(section: &'static str, source: &PortCertificate, shutdown: Shutdown) -> Result<TlsAcceptor> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = pinfold_common::http_client::crypto_provider();
     let port = Arc::new(Port {
         current: RwLock::new(Arc::new(first(section, source, &provider)?)),
         of_domains: RwLock::new(load_domains(source, &provider)),
@@ -51,7 +51,7 @@ pub fn acceptor(section: &'static str, source: &PortCertificate, shutdown: Shutd
 /// Fails if a port could not start with this certificate.
 pub(crate) fn check(section: &str, source: &PortCertificate) -> Result<()> {
     if let PortCertificate::Files { .. } = source {
-        load(section, source, &rustls::crypto::ring::default_provider())?;
+        load(section, source, &pinfold_common::http_client::crypto_provider())?;
     }
     Ok(())
 }
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn each_port_reports_when_its_own_certificate_expires() {
         let recorded = telemetry::recorder().unwrap();
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = pinfold_common::http_client::crypto_provider();
         let folder = tempfile::tempdir().unwrap();
         let ports = [("first", 2030), ("second", 2031)];
         for (section, year) in ports {

@@ -91,10 +91,11 @@ mod tests {
         let server = tokio::spawn(serve_metrics(listener, shutdown.clone()));
         telemetry::recorder().unwrap();
         metrics::counter!("pinfold_test_total").increment(3);
-        let page = reqwest::get(&url).await.unwrap().text().await.unwrap();
+        let client = pinfold_common::http_client::direct().build().unwrap();
+        let page = client.get(&url).send().await.unwrap().text().await.unwrap();
         assert!(page.contains("pinfold_test_total 3") && page.contains("\nprocess_open_fds "), "{page}");
         let browse = |host: &'static str| {
-            let request = reqwest::Client::new().get(&url).header("Host", host).header("Accept-Language", "en");
+            let request = client.get(&url).header("Host", host).header("Accept-Language", "en");
             async { request.send().await.unwrap().status().as_u16() }
         };
         assert_eq!((browse("localhost").await, browse("evil.example").await), (200, 403));
@@ -111,7 +112,8 @@ mod tests {
         for _ in 0..=CONNECTIONS.per_client {
             silent.push(TcpStream::connect(address).await.unwrap());
         }
-        let page = reqwest::get(format!("http://{address}/metrics")).await.unwrap();
+        let client = pinfold_common::http_client::direct().build().unwrap();
+        let page = client.get(format!("http://{address}/metrics")).send().await.unwrap();
         assert_eq!(page.status(), StatusCode::OK);
         let closed = timeout(Duration::from_secs(60), silent[0].read(&mut [0])).await.expect("disconnected").unwrap();
         assert_eq!(closed, 0);

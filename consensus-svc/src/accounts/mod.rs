@@ -15,7 +15,7 @@ use pinfold_proto::consensus::change_accounts_call::Change;
 use pinfold_proto::consensus::{ChangeAccountsCall, ChangeAccountsReply, RemovalsCall};
 use pinfold_proto::storage;
 use pinfold_proto::storage::command::Command as Kind;
-use rand::RngCore as _;
+use rand::Rng as _;
 
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::pinset::tally::Subject;

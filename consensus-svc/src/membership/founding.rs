@@ -12,7 +12,7 @@ use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::{Introduction, KnownNode};
 use pinfold_proto::{storage, types};
 use prost::Message as _;
-use rand::RngCore as _;
+use rand::Rng as _;
 
 use crate::cluster::{Cluster, Leader};
 use crate::config::Config;

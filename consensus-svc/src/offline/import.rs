@@ -20,7 +20,7 @@ use pinfold_common::model::requests::Requests;
 use pinfold_common::model::{identity, phrases};
 use pinfold_common::size::number_text;
 use pinfold_proto::types;
-use rand::RngCore as _;
+use rand::Rng as _;
 
 use super::{ImportArgs, io_failed, parse_peers};
 use crate::config::Config;

@@ -99,7 +99,7 @@ pub fn upload(call: &ReserveCall, context: &Context) -> Result<Decision> {
     let allowed_bytes = change_attempt(&mut reservation, call, context)?;
     let holds_something = reservation.kept_bytes > 0 || !reservation.attempts.is_empty();
     let reply = ReserveReply { allowed_bytes, has_ended: false };
-    Ok(Decision { after: Some(reservation).filter(|_| holds_something), reply })
+    Ok(Decision { after: holds_something.then_some(reservation), reply })
 }
 
 fn begin(asked: &Reservation, now_seconds: i64) -> Reservation {
@@ -203,7 +203,7 @@ pub fn blocks(id: u64, description: String, call: &ReserveBlocksCall, context: &
         reservation.expire_at_seconds = now + BLOCKS_SECONDS;
     }
     let reply = ReserveReply { allowed_bytes, has_ended: false };
-    Ok(Decision { after: Some(reservation).filter(|_| allowed_bytes > 0), reply })
+    Ok(Decision { after: (allowed_bytes > 0).then_some(reservation), reply })
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ impl Checksum {
             let bytes = bytes.first_chunk::<4>().copied().unwrap_or_default();
             if is_big_endian { u32::from_be_bytes(bytes) } else { u32::from_le_bytes(bytes) }
         };
-        for pair in bytes.chunks_exact(8) {
+        for pair in bytes.as_chunks::<8>().0 {
             self.0 = self.0.wrapping_add(word(&pair[..4])).wrapping_add(self.1);
             self.1 = self.1.wrapping_add(word(&pair[4..])).wrapping_add(self.0);
         }

@@ -110,7 +110,7 @@ fn valid_domain(file: &Path) -> Result<String, String> {
         domains_of(own).into_iter().next().ok_or("the certificate of its IPFS gateway names no single host")?;
     let first = ServerName::try_from(domain.clone()).map_err(|error| error.to_string())?;
 
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = pinfold_common::http_client::crypto_provider();
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(http_client::authorities()), provider).build();
     let verified =
         verifier.map_err(|error| error.to_string())?.verify_server_cert(own, issuers, &first, &[], UnixTime::now());

@@ -247,7 +247,7 @@ impl Inner {
 
     async fn tidy(&self, content: &dyn Content) {
         let mut members: Vec<Hold> = Vec::new();
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             sleep(TIDY_INTERVAL).await;
             let connections = self.swarm.connections();
             let current = connections.iter().filter(|connection| content.is_member(&connection.peer));

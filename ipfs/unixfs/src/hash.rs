@@ -5,7 +5,7 @@ use multihash_codetable::{Code, MultihashDigest as _};
 use pinfold_base::ids::MIN_DIGEST_BYTES;
 use pinfold_base::{Error, Result};
 use sha1::Digest as _;
-use sha3::digest::ExtendableOutput as _;
+use shake::digest::ExtendableOutput as _;
 
 /// Maximum length of a digest in a CID.
 const MAX_DIGEST_BYTES: usize = 64;
@@ -98,7 +98,7 @@ impl HashFunction {
             SHA1 => copy(&sha1::Sha1::digest(data)),
             SHA2_256 => copy(sha256(data).as_ref()),
             DOUBLE_SHA2_256 => copy(sha256(sha256(data).as_ref()).as_ref()),
-            SHAKE_256 => sha3::Shake256::digest_xof(data, &mut digest),
+            SHAKE_256 => shake::Shake256::digest_xof(data, &mut digest),
             BLAKE3 => blake3::Hasher::new().update(data).finalize_xof().fill(&mut digest),
             code @ BLAKE2B_FIRST..=BLAKE2B_LAST => {
                 copy(blake2b_simd::Params::new().hash_length((code - BLAKE2B) as usize).hash(data).as_bytes());

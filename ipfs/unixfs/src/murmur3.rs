@@ -6,8 +6,8 @@ const C2: u64 = 0x4cf5_ad43_2745_937f;
 pub fn murmur3_x64_64(data: &[u8]) -> u64 {
     let mut h1 = 0_u64;
     let mut h2 = 0_u64;
-    let mut blocks = data.chunks_exact(16);
-    for block in &mut blocks {
+    let (blocks, tail) = data.as_chunks::<16>();
+    for block in blocks {
         let (low, high) = block.split_at(8);
         h1 ^= scramble_first(little_endian(low));
         h1 = h1.rotate_left(27).wrapping_add(h2).wrapping_mul(5).wrapping_add(0x52dc_e729);
@@ -15,7 +15,6 @@ pub fn murmur3_x64_64(data: &[u8]) -> u64 {
         h2 = h2.rotate_left(31).wrapping_add(h1).wrapping_mul(5).wrapping_add(0x3849_5ab5);
     }
     // Missing bytes of the last block count as 0, and scrambling does not change a 0.
-    let tail = blocks.remainder();
     let (low, high) = tail.split_at(tail.len().min(8));
     h2 ^= scramble_second(little_endian(high));
     h1 ^= scramble_first(little_endian(low));

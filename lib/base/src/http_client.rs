@@ -8,9 +8,10 @@ use std::time::{Duration, SystemTime};
 use base64::Engine as _;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue, RETRY_AFTER};
-use reqwest::{Certificate, Client, ClientBuilder, NoProxy, Proxy, Url, redirect};
-use rustls::RootCertStore;
+use reqwest::{Client, ClientBuilder, NoProxy, Proxy, Url, redirect};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
+use rustls::{ClientConfig, RootCertStore};
 
 use crate::address::is_public;
 use crate::server_address::{ServerAddress, Socket};
@@ -33,14 +34,40 @@ pub fn authorities() -> RootCertStore {
     store
 }
 
+/// The algorithms of all TLS connections. They include no post-quantum key exchange.
+#[expect(deprecated, reason = "certificates, signatures and hashes use ring, and AWS-LC would be a second library")]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// reqwest's own settings would need a cryptography provider for the whole process, which a library must not choose.
+fn tls(authorities: RootCertStore, protocols: &[&str]) -> ClientConfig {
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions of TLS")
+        .with_root_certificates(authorities)
+        .with_no_client_auth();
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+    config
+}
+
+/// Lets a client trust exactly these authorities.
+pub fn trusting(builder: ClientBuilder, authorities: RootCertStore) -> ClientBuilder {
+    builder.tls_backend_preconfigured(tls(authorities, &["h2", "http/1.1"]))
+}
+
+/// Restricts a client to HTTP/1.1, also in what it offers during the TLS handshake. It trusts [`authorities`].
+pub fn http1_only(builder: ClientBuilder) -> ClientBuilder {
+    builder.http1_only().tls_backend_preconfigured(tls(authorities(), &["http/1.1"]))
+}
+
 /// Starts a client that uses no proxy.
 pub fn direct() -> ClientBuilder {
     let builder = Client::builder()
         .no_proxy()
         .dns_resolver(Arc::new(SystemDns))
         .user_agent(concat!("pinfold/", env!("CARGO_PKG_VERSION")));
-    let certificates = SYSTEM_AUTHORITIES.iter().filter_map(|certificate| Certificate::from_der(certificate).ok());
-    certificates.fold(builder, ClientBuilder::add_root_certificate)
+    trusting(builder, authorities())
 }
 
 /// Starts a client for a server that the user has chosen.

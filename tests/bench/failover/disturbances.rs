@@ -145,7 +145,7 @@ async fn clocks(report: &mut Report, folder: &Path) -> Result<(), BenchError> {
     let at = leader(&cluster).await;
     let jumps_seen = AtomicUsize::new(0);
     let jump = async {
-        for number in 0_usize.. {
+        for number in 0..usize::MAX {
             let peer = &cluster.peers[number % usize::from(PEERS)];
             clock::shift(peer, if number.is_multiple_of(2) { HOUR } else { -HOUR });
             tokio::time::sleep(JUMP_INTERVAL).await;

@@ -3,7 +3,7 @@
 use pinfold_tests::stored::Damage;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, index};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 /// Number of different files. There are few, so that the users often upload the same one.
 const FILES: usize = 10;

@@ -13,7 +13,7 @@ use pinfold_test_support::scope::{scope, seed};
 use pinfold_tests::needs::{self, Need};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::report::Report;
 use crate::scenarios::{EXIT_DISK, EXIT_REFUSED};

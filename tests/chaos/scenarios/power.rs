@@ -16,7 +16,7 @@ use pinfold_tests::content;
 use pinfold_tests::loop_disk::LoopDisk;
 use pinfold_tests::needs::{self, Need};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
 use crate::cluster::{ChaosCluster, ClusterOptions};

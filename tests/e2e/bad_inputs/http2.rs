@@ -186,7 +186,7 @@ async fn malformed_grpc_calls_are_refused() {
     const INTERNAL: &str = "13";
     let cluster = TestCluster::start(1).await;
     let mut checks = RefusalChecks::new(&cluster);
-    let client = reqwest::Client::builder().http2_prior_knowledge().build().unwrap();
+    let client = pinfold_common::http_client::direct().http2_prior_knowledge().build().unwrap();
     let empty = || grpc_message(0, 0, b"");
     for (what, path, headers, body, expected) in [
         ("a message that claims to be compressed", "Pins/Get", vec![GRPC], grpc_message(1, 1, b"x"), INTERNAL),

@@ -208,7 +208,7 @@ async fn refuses_other_protocols(cluster: &TestCluster, checks: &mut RefusalChec
     };
     checks.record(&format!("TLS 1.2 to {kind}"), found);
     // TLS 1.3 without a client certificate.
-    let anonymous = reqwest::Client::builder().danger_accept_invalid_certs(true).build().unwrap();
+    let anonymous = crate::https::client::builder().tls_danger_accept_invalid_certs(true).build().unwrap();
     let found = match anonymous.get(format!("https://{at}/")).send().await {
         Err(_) => Ok(()),
         Ok(answer) => Err(format!("answered {}", answer.status())),

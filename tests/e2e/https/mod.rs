@@ -1,5 +1,6 @@
 //! Tests the certificates that a peer obtains automatically for its public ports.
 
+pub mod client;
 mod pebble;
 
 use std::collections::BTreeSet;
@@ -14,7 +15,7 @@ use pinfold_test_http::Request;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::needs::{self, Need};
-use reqwest::{Certificate, Client, tls::TlsInfo};
+use reqwest::{Certificate, tls::TlsInfo};
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -30,11 +31,9 @@ const LONG: Duration = Duration::from_secs(90 * 86_400);
 /// Returns the certificate that a port uses for a domain. Returns `None` if the certificate is not valid, or if nothing
 /// listens on the port.
 async fn certificate(port: u16, domain: &str, root: &Certificate) -> Option<Vec<u8>> {
-    let client = Client::builder()
-        .tls_built_in_root_certs(false)
-        .add_root_certificate(root.clone())
+    let client = client::builder()
+        .tls_certs_only([root.clone()])
         .resolve(domain, SocketAddr::from(([127, 0, 0, 1], port)))
-        .no_proxy()
         .tls_info(true)
         .build()
         .unwrap();

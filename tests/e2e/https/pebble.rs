@@ -64,7 +64,7 @@ impl Pebble {
 
     fn client(&self) -> Client {
         let own = Certificate::from_pem(&std::fs::read(self.ca_file()).unwrap()).unwrap();
-        Client::builder().add_root_certificate(own).user_agent("test").no_proxy().build().unwrap()
+        super::client::builder().tls_certs_only([own]).user_agent("test").build().unwrap()
     }
 
     /// Lets the server advise to renew a certificate at once.

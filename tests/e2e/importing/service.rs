@@ -49,7 +49,7 @@ async fn serve(listener: TcpListener, pins: Vec<Value>, manners: Manners, allowe
         let allow = |left: usize| left.checked_sub(1);
         let (status, body) = if authorization != format!("Bearer {TOKEN}") {
             (401, json!({"error": {"reason": "UNAUTHORIZED", "details": "the token is unknown"}}))
-        } else if allowed_pages.fetch_update(Ordering::SeqCst, Ordering::SeqCst, allow).is_err() {
+        } else if allowed_pages.try_update(Ordering::SeqCst, Ordering::SeqCst, allow).is_err() {
             (403, json!({"error": {"reason": "CLOSED", "details": "try tomorrow"}}))
         } else if is_limited {
             (429, json!({}))

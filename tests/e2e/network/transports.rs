@@ -12,15 +12,15 @@ use pinfold_tests::router;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ServerConfig, crypto};
 
 use super::{cluster, eventually_has};
 
 /// Ends TLS in front of a server, and returns its own port.
 async fn tls_proxy(certificate: &Path, key: &Path, server: String) -> u16 {
-    let builder = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(pinfold_common::http_client::crypto_provider());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
     let acceptor = TlsAcceptor::from(Arc::new(

@@ -10,7 +10,7 @@ use pinfold_tests::content::identity_cid;
 use pinfold_tests::stored::{self, AS_PIECES, Damage};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::{start_in, wait_until_protected};

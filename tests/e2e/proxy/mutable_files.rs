@@ -9,7 +9,7 @@ use pinfold_tests::content;
 use pinfold_tests::needs::{Need, are_met};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::differential::{Pair, answer, folder};
 use crate::kubo::daemon;

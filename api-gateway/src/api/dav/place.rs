@@ -85,7 +85,7 @@ impl Resource {
         {
             is_single_file = true;
             // Such a name shows the file under its own name.
-            found = Some(file).filter(|_| place.path == [place.name.as_bytes()]);
+            found = (place.path == [place.name.as_bytes()]).then_some(file);
         }
         Ok(Resource { folder, path: place.path.clone(), found, is_single_file })
     }

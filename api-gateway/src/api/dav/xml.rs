@@ -70,9 +70,8 @@ fn parse(text: &str) -> Result<Vec<Element>, String> {
             }
             (ResolveResult::Unknown(_), Event::Start(_)) => return Err("a prefix has no namespace".to_owned()),
             (resolved, Event::Start(start)) => {
-                let namespace = if let ResolveResult::Bound(bound) = resolved { bound.into_inner() } else { &[] };
-                let namespace = String::from_utf8_lossy(namespace).into_owned();
-                let name = String::from_utf8_lossy(start.local_name().as_ref()).into_owned();
+                let namespace = if let ResolveResult::Bound(bound) = resolved { bound.into_inner() } else { "" };
+                let (namespace, name) = (namespace.to_owned(), start.local_name().into_inner().to_owned());
                 // Responses repeat the name.
                 let is_name = name.starts_with(|first: char| first.is_alphabetic() || first == '_')
                     && name.chars().all(|letter| letter.is_alphanumeric() || "._-".contains(letter));

@@ -1,7 +1,7 @@
 //! Users and tokens.
 
 use http::Request;
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
@@ -44,14 +44,14 @@ fn rights(role: Role) -> &'static str {
     ROLES.iter().find(|(known, ..)| *known == role).map_or("do nothing", |(.., rights)| *rights)
 }
 
-fn role_field(current: Role) -> Markup {
+fn role_field(current: Role) -> Html {
     let options = ROLES.map(|(_, name, rights)| (name.to_owned(), rights.to_owned()));
     let current = ROLES.iter().find(|(known, ..)| *known == current).map_or("", |(_, name, _)| name);
     select("Permissions", "role", &options, current)
 }
 
 /// The roles that users can give to their own tokens.
-fn own_role_field(visitor: &Visitor) -> Markup {
+fn own_role_field(visitor: &Visitor) -> Html {
     let mut options = vec![("read".to_owned(), "read".to_owned())];
     if visitor.may(Permission::Pin) {
         options.insert(0, ("pin".to_owned(), rights(Role::Pin).to_owned()));
@@ -83,7 +83,7 @@ pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     Ok(Content { title: "Access".to_owned(), section: Section::Access, pace: Pace::Never, markup })
 }
 
-fn first_user(visitor: &Visitor) -> Markup {
+fn first_user(visitor: &Visitor) -> Html {
     html! {
         p.lead { "The cluster has no users yet, so everyone on this machine has full access." }
         section.card {
@@ -102,7 +102,7 @@ fn first_user(visitor: &Visitor) -> Markup {
     }
 }
 
-fn user_list(visitor: &Visitor, users: &[types::User]) -> Markup {
+fn user_list(visitor: &Visitor, users: &[types::User]) -> Html {
     html! {
         section.card aria-labelledby="users" {
             h2 id="users" { "Users" }
@@ -129,7 +129,7 @@ fn user_list(visitor: &Visitor, users: &[types::User]) -> Markup {
 }
 
 /// `users` are those for whom the visitor may create tokens; empty if only for the visitor.
-fn token_list(web: &Web, visitor: &Visitor, users: &[types::User]) -> Result<Markup> {
+fn token_list(web: &Web, visitor: &Visitor, users: &[types::User]) -> Result<Html> {
     let now = Timestamp::now();
     let tokens = web.operations.tokens(&visitor.user)?;
     let owners: Vec<(String, String)> = users.iter().map(|user| (user.name.clone(), user.name.clone())).collect();
@@ -181,7 +181,7 @@ fn token_list(web: &Web, visitor: &Visitor, users: &[types::User]) -> Result<Mar
     })
 }
 
-fn own_password(visitor: &Visitor) -> Markup {
+fn own_password(visitor: &Visitor) -> Html {
     html! {
         section.card aria-labelledby="password" {
             h2 id="password" { "Your password" }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use futures::{StreamExt as _, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::ids::{cid_from_bytes, parse_cid, parse_peer_id, peer_from_bytes};
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
@@ -78,7 +78,7 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     Ok(Content { title: "Activity".to_owned(), section: Section::Activity, pace: Pace::Always, markup })
 }
 
-fn copying(visitor: &Visitor, repairs: &RepinStatusReply) -> Markup {
+fn copying(visitor: &Visitor, repairs: &RepinStatusReply) -> Html {
     let (tone, state) = match repairs.phase() {
         Phase::Moving => (Tone::Good, "working"),
         // Peers are still fetching copies that have been assigned to them.
@@ -160,7 +160,7 @@ async fn held_by(web: &Web, visitor: &Visitor, peer: &PeerHealth) -> Held {
     held
 }
 
-fn approvals(visitor: &Visitor, peers: &[Held]) -> Markup {
+fn approvals(visitor: &Visitor, peers: &[Held]) -> Html {
     let waiting: u64 = peers.iter().map(|peer| peer.count).sum();
     html! {
         section.card aria-labelledby="held" {
@@ -188,7 +188,7 @@ fn approvals(visitor: &Visitor, peers: &[Held]) -> Markup {
     }
 }
 
-fn held_copy(visitor: &Visitor, held: &Held, item: &HeldUnpin) -> Markup {
+fn held_copy(visitor: &Visitor, held: &Held, item: &HeldUnpin) -> Html {
     let cid = cid_from_bytes(&item.cid).map(|cid| cid.to_string()).unwrap_or_default();
     let peer = peer_from_bytes(&held.peer).map(|peer| peer.to_string()).unwrap_or_default();
     let name = if item.name.is_empty() { short(&cid) } else { item.name.clone() };
@@ -280,7 +280,7 @@ async fn count_held(web: &Web, visitor: &Visitor, peer: &PeerHealth) -> Result<u
     }
 }
 
-fn alert_list(alerts: &[Alert], now: Timestamp) -> Markup {
+fn alert_list(alerts: &[Alert], now: Timestamp) -> Html {
     if alerts.is_empty() {
         return html! { p.soft { "There are no alerts." } };
     }

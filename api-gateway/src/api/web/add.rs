@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::HeaderMap;
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;
@@ -49,7 +49,7 @@ pub fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
 }
 
 /// The forms on the overview page. They have no options.
-pub fn short_form(visitor: &Visitor) -> Markup {
+pub fn short_form(visitor: &Visitor) -> Html {
     html! {
         section.card id="add" aria-labelledby="add-heading" data-keep {
             h2 id="add-heading" { a href={ (ROOT) "add" } { "Add content" } }
@@ -60,7 +60,7 @@ pub fn short_form(visitor: &Visitor) -> Markup {
 }
 
 /// The fields come before the files, because the files are processed while they arrive.
-pub fn upload_form(visitor: &Visitor, action: &str, label: &str, options: &Markup) -> Markup {
+pub fn upload_form(visitor: &Visitor, action: &str, label: &str, options: &Html) -> Html {
     html! {
         form.fields.upload method="post" action=(action) enctype="multipart/form-data" {
             (token(visitor))
@@ -75,7 +75,7 @@ pub fn upload_form(visitor: &Visitor, action: &str, label: &str, options: &Marku
 }
 
 /// The part of an upload form that the script of the page operates.
-pub fn upload_controls(label: &str) -> Markup {
+pub fn upload_controls(label: &str) -> Html {
     html! {
         div.drop {
             label { span { "Choose files" } input type="file" name="file" multiple; }
@@ -95,7 +95,7 @@ pub fn upload_controls(label: &str) -> Markup {
     }
 }
 
-fn cid_form(visitor: &Visitor, options: &Markup) -> Markup {
+fn cid_form(visitor: &Visitor, options: &Html) -> Html {
     html! {
         form.fields method="post" action={ (ROOT) "pins" } {
             (token(visitor))

@@ -1,6 +1,6 @@
 //! The options of a pin that people choose in forms: the number of copies, the expiry and the name.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::model::phrases::copies;
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::pin::{MAX_NAME_BYTES, PinRequest};
@@ -106,7 +106,7 @@ fn factors_value(min: i32, max: i32) -> String {
 }
 
 /// A drop-down list for the number of copies. `current` is the minimum and the maximum of an existing pin.
-pub fn copies_field(current: Option<(i32, i32)>, peers: Option<usize>) -> Markup {
+pub fn copies_field(current: Option<(i32, i32)>, peers: Option<usize>) -> Html {
     let most = peers.and_then(|peers| i32::try_from(peers).ok()).unwrap_or(MIN_CHOICES).clamp(MIN_CHOICES, MAX_CHOICES);
     let mut choices = vec![(-1, -1)];
     choices.extend((1..=most).map(|copies| (copies, copies)));
@@ -119,7 +119,7 @@ pub fn copies_field(current: Option<(i32, i32)>, peers: Option<usize>) -> Markup
 }
 
 /// A drop-down list for the expiry. `existing` has the options of the pin that is being changed.
-pub fn expiry_field(existing: Option<&types::PinOptions>) -> Markup {
+pub fn expiry_field(existing: Option<&types::PinOptions>) -> Html {
     let never = (NEVER.to_owned(), "never".to_owned());
     let keep = (KEEP.to_owned(), "unchanged".to_owned());
     let is_limited = existing.is_some_and(|options| options.expire_at_seconds != 0);
@@ -128,7 +128,7 @@ pub fn expiry_field(existing: Option<&types::PinOptions>) -> Markup {
     select("Expires", EXPIRY, &options, if is_limited { KEEP } else { NEVER })
 }
 
-pub fn name_field(current: &str) -> Markup {
+pub fn name_field(current: &str) -> Html {
     html! { (input("Name", NAME, &[("value", current), ("maxlength", "1000"), ("autocomplete", "off")])) }
 }
 

@@ -1,6 +1,6 @@
 //! Elements that several pages use: buttons, fields, labels and bars.
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use pinfold_common::{Error, Result};
 
 use super::text::number;
@@ -46,21 +46,21 @@ impl Tone {
     }
 }
 
-pub fn tag(tone: Tone, text: &str) -> Markup {
+pub fn tag(tone: Tone, text: &str) -> Html {
     html! { span class=(tone.class()) { (text) } }
 }
 
 /// The hidden field that protects a form against requests from other websites.
-pub fn token(visitor: &Visitor) -> Markup {
+pub fn token(visitor: &Visitor) -> Html {
     hidden("token", &visitor.form_token)
 }
 
-pub fn hidden(name: &str, value: &str) -> Markup {
+pub fn hidden(name: &str, value: &str) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
 /// A button that sends a form without visible fields.
-pub fn button(visitor: &Visitor, action: &str, label: &str, class: &str, fields: &[(&str, &str)]) -> Markup {
+pub fn button(visitor: &Visitor, action: &str, label: &str, class: &str, fields: &[(&str, &str)]) -> Html {
     button_for(visitor, action, label, "", class, fields)
 }
 
@@ -73,7 +73,7 @@ pub fn button_for(
     object: &str,
     class: &str,
     fields: &[(&str, &str)],
-) -> Markup {
+) -> Html {
     let spoken = (!object.is_empty()).then(|| format!("{label} {object}"));
     html! {
         form.inline method="post" action=(action) {
@@ -85,19 +85,19 @@ pub fn button_for(
 }
 
 /// A text field with its label. `attributes` are those of the element `input`.
-pub fn input(label: &str, name: &str, attributes: &[(&str, &str)]) -> Markup {
+pub fn input(label: &str, name: &str, attributes: &[(&str, &str)]) -> Html {
     let attributes: String =
         attributes.iter().map(|(name, value)| format!(" {name}=\"{}\"", html! { (value) }.into_string())).collect();
     html! {
         label {
             span { (label) }
-            (PreEscaped(format!("<input name=\"{name}\"{attributes}>")))
+            (Html::from_already_escaped(format!("<input name=\"{name}\"{attributes}>")))
         }
     }
 }
 
 /// A drop-down list with its label. `options` are pairs of value and text.
-pub fn select(label: &str, name: &str, options: &[(String, String)], selected: &str) -> Markup {
+pub fn select(label: &str, name: &str, options: &[(String, String)], selected: &str) -> Html {
     html! {
         label {
             span { (label) }
@@ -109,7 +109,7 @@ pub fn select(label: &str, name: &str, options: &[(String, String)], selected: &
 }
 
 /// A bar that shows how much of something is used. Its width is an attribute, because the pages allow no inline styles.
-pub fn bar(used: u64, whole: u64, tone: Tone) -> Markup {
+pub fn bar(used: u64, whole: u64, tone: Tone) -> Html {
     let percent = percent(used, whole);
     let class = match tone {
         Tone::Plain | Tone::Good => "bar",
@@ -136,6 +136,6 @@ pub fn require_confirmation(value: &str) -> Result<()> {
 }
 
 /// The checkbox for [`require_confirmation`].
-pub fn confirmation(text: &str) -> Markup {
+pub fn confirmation(text: &str) -> Html {
     html! { label.check { input type="checkbox" name="confirm" value="yes" required; (text) } }
 }

@@ -1,6 +1,6 @@
 //! The disks on the page of a peer.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::model::disks::{remarks, state_text};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::api::PeerDisks;
@@ -10,7 +10,7 @@ use pinfold_proto::types::data_disk::State;
 use super::controls::{Tone, bar, tag};
 use super::text::{count, sentence, size, time};
 
-pub fn section(peer: &PeerDisks, now: Timestamp) -> Markup {
+pub fn section(peer: &PeerDisks, now: Timestamp) -> Html {
     html! {
         @if peer.disks.iter().any(|disk| !disk.folder.is_empty()) {
             section.card aria-labelledby="disks" {
@@ -31,7 +31,7 @@ pub fn section(peer: &PeerDisks, now: Timestamp) -> Markup {
     }
 }
 
-fn details(disk: &DataDisk, now: Timestamp) -> Markup {
+fn details(disk: &DataDisk, now: Timestamp) -> Html {
     let tone = match disk.state() {
         State::Working if disk.is_leaving => Tone::Warning,
         State::Working => Tone::Good,

@@ -1,7 +1,7 @@
 //! Serves files, and issues download links.
 
 use http::request::Parts;
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::ids::parse_cid;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
@@ -23,7 +23,7 @@ const DAY_SECONDS: u64 = 24 * 3600;
 const LINK_DAYS: [(u64, &str); 4] = [(1, "for a day"), (7, "for a week"), (30, "for 30 days"), (365, "for a year")];
 
 /// The form for a download link. `top` is the field `cid` or `name` with its value.
-pub fn link_form(visitor: &Visitor, top: (&str, &str), path: &[impl AsRef<[u8]>]) -> Markup {
+pub fn link_form(visitor: &Visitor, top: (&str, &str), path: &[impl AsRef<[u8]>]) -> Html {
     let days = LINK_DAYS.map(|(days, text)| (days.to_string(), text.to_owned()));
     html! {
         details id="link" data-keep {
@@ -78,7 +78,7 @@ pub async fn create_link(web: &Web, visitor: &Visitor, origin: &str, form: &Quer
     Ok(Content { title: "The link".to_owned(), section: Section::Pins, pace: Pace::Never, markup })
 }
 
-pub fn end_links_button(visitor: &Visitor) -> Markup {
+pub fn end_links_button(visitor: &Visitor) -> Html {
     button(visitor, &format!("{ROOT}links/end"), "End all my links", "danger", &[])
 }
 

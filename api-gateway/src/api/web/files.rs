@@ -6,7 +6,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::Link;
 use ipfs_unixfs::content::has_same_content;
 use ipfs_unixfs::content::{Change, Entry, EntryKind, changes, describe, list, load, resolve};
-use maud::{Markup, html};
+use maud::{Html, html};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pinfold_common::ids::parse_cid;
 use pinfold_common::memory::ReaderMemory;
@@ -133,7 +133,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str, query: &Query<'_>) -
     Ok(Content { title: format!("Files of {name}"), section: Section::Pins, pace: Pace::Never, markup })
 }
 
-fn entry_link(root: &Cid, folder: &[String], name: &str, entry: &Entry) -> Markup {
+fn entry_link(root: &Cid, folder: &[String], name: &str, entry: &Entry) -> Html {
     html! {
         @match &entry.kind {
             // A name that is not UTF-8 cannot be part of a path.
@@ -148,7 +148,7 @@ fn entry_link(root: &Cid, folder: &[String], name: &str, entry: &Entry) -> Marku
     }
 }
 
-fn entry_size(entry: &Entry) -> Markup {
+fn entry_size(entry: &Entry) -> Html {
     html! { @if let EntryKind::File { bytes } = entry.kind { (size(bytes)) } }
 }
 
@@ -192,7 +192,7 @@ pub async fn show_changes(web: &Web, visitor: &Visitor, text: &str, query: &Quer
     Ok(Content { title: format!("Changes in {name}"), section: Section::Pins, pace: Pace::Never, markup })
 }
 
-fn change_row(change: &Change, is_touched: bool) -> Markup {
+fn change_row(change: &Change, is_touched: bool) -> Html {
     let path = bstr::join("/", &change.path);
     let (tone, what) = match (&change.old, &change.new) {
         (None, _) => (Tone::Good, "added"),

@@ -1,6 +1,6 @@
 //! The frame of all pages: head, navigation and messages.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use pinfold_common::{Code, Error};
 use pinfold_proto::Permission;
 
@@ -49,7 +49,7 @@ pub struct Content {
     pub title: String,
     pub section: Section,
     pub pace: Pace,
-    pub markup: Markup,
+    pub markup: Html,
 }
 
 /// Messages about completed actions. After an action, the browser is redirected to a page whose address names the
@@ -95,7 +95,7 @@ pub fn notice(name: &str) -> Option<&'static str> {
     NOTICES.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
 }
 
-pub fn document(visitor: &Visitor, content: &Content, notice: Option<&str>) -> Markup {
+pub fn document(visitor: &Visitor, content: &Content, notice: Option<&str>) -> Html {
     let is_live = content.pace != Pace::Never;
     frame(
         &content.title,
@@ -114,11 +114,11 @@ pub fn document(visitor: &Visitor, content: &Content, notice: Option<&str>) -> M
 }
 
 /// A page without navigation, for visitors who have not logged in.
-pub fn plain(title: &str, markup: &Markup) -> Markup {
+pub fn plain(title: &str, markup: &Html) -> Html {
     frame(title, &html! { main.narrow id="content" tabindex="-1" { (markup) } })
 }
 
-fn frame(title: &str, body: &Markup) -> Markup {
+fn frame(title: &str, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -136,7 +136,7 @@ fn frame(title: &str, body: &Markup) -> Markup {
     }
 }
 
-fn header(visitor: &Visitor, section: Section) -> Markup {
+fn header(visitor: &Visitor, section: Section) -> Html {
     let is_open =
         |section| !visitor.is_tenant() || ![Section::Overview, Section::Peers, Section::Activity].contains(&section);
     html! {
@@ -163,7 +163,7 @@ fn header(visitor: &Visitor, section: Section) -> Markup {
 }
 
 /// Describes why a request failed.
-pub fn problem(error: &Error) -> Markup {
+pub fn problem(error: &Error) -> Html {
     let title = match error.code {
         Code::OutcomeUnknown => "The outcome is unknown",
         Code::Unavailable | Code::UnknownMember | Code::Exhausted => "Temporarily unavailable",
@@ -205,7 +205,7 @@ pub fn problem(error: &Error) -> Markup {
 
 /// The page for visitors from other machines while the cluster has no users. Only people on the machine of a peer can
 /// add the first user.
-pub fn no_users() -> Markup {
+pub fn no_users() -> Html {
     plain(
         "No users",
         &html! {
@@ -221,7 +221,7 @@ pub fn no_users() -> Markup {
     )
 }
 
-pub fn login(form_token: &str, next: &str, error: Option<&str>) -> Markup {
+pub fn login(form_token: &str, next: &str, error: Option<&str>) -> Html {
     plain(
         "Log in",
         &html! {

@@ -1,6 +1,6 @@
 //! The pages of the names: their list, and the versions of one name, on which a folder can be dropped.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::Result;
 use pinfold_common::model::names::{current, is_tree, text};
 use pinfold_common::model::phrases::{count, reachability};
@@ -63,7 +63,7 @@ pub async fn show_list(web: &Web, visitor: &Visitor) -> Result<Content> {
     Ok(Content { title: "Names".to_owned(), section: Section::Names, pace: Pace::Always, markup })
 }
 
-fn name_table(names: &[Name], now: Timestamp) -> Markup {
+fn name_table(names: &[Name], now: Timestamp) -> Html {
     html! {
         section.card {
             table {
@@ -89,7 +89,7 @@ pub fn page_to_open(name: &Name) -> String {
     if has_files { folder_page(&name.name, &[]) } else { page_of(&name.name) }
 }
 
-fn name_row(name: &Name, now: Timestamp) -> Markup {
+fn name_row(name: &Name, now: Timestamp) -> Html {
     let newest = name.versions.first();
     html! {
         tr {
@@ -178,7 +178,7 @@ pub async fn show(web: &Web, visitor: &Visitor, label: &str) -> Result<Content> 
 }
 
 /// `publisher` is the visitor, if the visitor may go back to an earlier version.
-fn version_table(name: &Name, publisher: Option<&Visitor>, now: Timestamp) -> Markup {
+fn version_table(name: &Name, publisher: Option<&Visitor>, now: Timestamp) -> Html {
     html! {
         section.card id="versions" {
             table {
@@ -204,7 +204,7 @@ fn version_table(name: &Name, publisher: Option<&Visitor>, now: Timestamp) -> Ma
 }
 
 /// The state of the version at this position in the history, and the button that goes back to it.
-fn version_state(name: &Name, at: usize, publisher: Option<&Visitor>) -> Markup {
+fn version_state(name: &Name, at: usize, publisher: Option<&Visitor>) -> Html {
     let version = &name.versions[at];
     let is_current = at == 0;
     let has_current_content = version.cid == current(name);
@@ -227,13 +227,13 @@ fn version_state(name: &Name, at: usize, publisher: Option<&Visitor>) -> Markup 
     }
 }
 
-fn rollback_button(visitor: &Visitor, name: &Name, version: &NameVersion) -> Markup {
+fn rollback_button(visitor: &Visitor, name: &Name, version: &NameVersion) -> Html {
     let action = format!("{}/rollback", page_of(&name.name));
     let number = version.number.to_string();
     button_for(visitor, &action, "Go back", &format!("to version {number}"), "", &[("version", &number)])
 }
 
-fn version_row(version: &NameVersion, previous: Option<&NameVersion>, now: Timestamp, state: Markup) -> Markup {
+fn version_row(version: &NameVersion, previous: Option<&NameVersion>, now: Timestamp, state: Html) -> Html {
     let cid = text::cid(&version.cid);
     html! {
         tr {
@@ -257,7 +257,7 @@ fn version_row(version: &NameVersion, previous: Option<&NameVersion>, now: Times
     }
 }
 
-async fn mirror(web: &Web, visitor: &Visitor, page: &str, part: &MirrorPart) -> Markup {
+async fn mirror(web: &Web, visitor: &Visitor, page: &str, part: &MirrorPart) -> Html {
     let (summary, own) = tokio::join!(web.operations.summary(&visitor.user), web.operations.id(&visitor.user));
     let missing = summary.ok().filter(|summary| summary.pins_error.is_empty()).map(|summary| summary.under_replicated);
     html! {

@@ -1,7 +1,7 @@
 //! The overview page: the state of the cluster in one sentence, key figures, the peers, what needs attention, and what
 //! the cluster would survive.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::Result;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::Permission;
@@ -45,7 +45,7 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     Ok(Content { title: headline, section: Section::Overview, pace: Pace::Always, markup })
 }
 
-fn publicity(picture: &Picture) -> Markup {
+fn publicity(picture: &Picture) -> Html {
     let peers = picture.summary().into_iter().flat_map(|summary| &summary.peers);
     let public: Vec<&str> = peers.filter(|peer| peer.public).map(|peer| peer.peername.as_str()).collect();
     html! {
@@ -58,7 +58,7 @@ fn publicity(picture: &Picture) -> Markup {
     }
 }
 
-fn figures(picture: &Picture) -> Markup {
+fn figures(picture: &Picture) -> Html {
     let summary = picture.summary().filter(|summary| summary.pins_error.is_empty());
     let of = |pins: Option<u64>| match (pins, summary.is_some_and(|summary| summary.at_least)) {
         (None, _) | (Some(0), true) => PinCount::Unknown,
@@ -90,7 +90,7 @@ fn figures(picture: &Picture) -> Markup {
 }
 
 /// A number of pins with a link to their list. `tone` applies if the number is not 0.
-fn figure(path: &str, pins: PinCount, label: &str, tone: Tone, note: &Markup) -> Markup {
+fn figure(path: &str, pins: PinCount, label: &str, tone: Tone, note: &Html) -> Html {
     let (value, is_any) = match pins {
         PinCount::Unknown => ("–".to_owned(), false),
         PinCount::Exactly(pins) => (number(pins), pins > 0),
@@ -105,7 +105,7 @@ fn figure(path: &str, pins: PinCount, label: &str, tone: Tone, note: &Markup) ->
     }
 }
 
-pub fn peer_table(peers: &[PeerRow<'_>]) -> Markup {
+pub fn peer_table(peers: &[PeerRow<'_>]) -> Html {
     let has_queues = peers.iter().any(|peer| peer.queue.is_some());
     html! {
         table {
@@ -139,7 +139,7 @@ pub fn peer_table(peers: &[PeerRow<'_>]) -> Markup {
     }
 }
 
-pub fn disk_of(peer: &PeerRow<'_>) -> Markup {
+pub fn disk_of(peer: &PeerRow<'_>) -> Html {
     if peer.info.witness {
         return html! { span.soft { "witness" } };
     }
@@ -153,7 +153,7 @@ pub fn disk_of(peer: &PeerRow<'_>) -> Markup {
 }
 
 /// Empty if the cluster neither has nor expects a backup with content.
-fn last_backup(picture: &Picture) -> Markup {
+fn last_backup(picture: &Picture) -> Html {
     let backups = picture.summary().and_then(|summary| summary.backups.as_ref());
     html! {
         @if let Some(backups) = backups.filter(|backups| backups.last_good_seconds > 0 || backups.max_age_seconds > 0) {

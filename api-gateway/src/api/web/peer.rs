@@ -1,6 +1,6 @@
 //! The page of one peer: its state, and the forms that drain or remove it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::ids::parse_peer_id;
 use pinfold_common::model::peerset::PeerState;
 use pinfold_common::program::workers::{self, State};
@@ -65,7 +65,7 @@ pub async fn show(web: &Web, visitor: &Visitor, text: &str) -> Result<Content> {
 }
 
 /// The workers of the peer.
-fn maintenance(peer: &PeerWorkers) -> Markup {
+fn maintenance(peer: &PeerWorkers) -> Html {
     let tone = |state| match state {
         State::Idle => Tone::Plain,
         State::Running => Tone::Good,
@@ -100,7 +100,7 @@ fn role(peer: &PeerRow<'_>) -> &'static str {
 }
 
 /// The buttons that drain or remove the peer.
-fn service(visitor: &Visitor, peer: &PeerRow<'_>) -> Markup {
+fn service(visitor: &Visitor, peer: &PeerRow<'_>) -> Html {
     let path = format!("{ROOT}peers/{}", peer.info.peer_id);
     html! {
         section.card aria-labelledby="service" {

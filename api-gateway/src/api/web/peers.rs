@@ -1,6 +1,6 @@
 //! The pages about all peers: their list, invitations for new peers, and the even distribution of pins.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::model::phrases::load_change;
 use pinfold_common::query::Query;
 use pinfold_common::security::invitation::Invitation;
@@ -141,7 +141,7 @@ pub async fn show_rebalance(web: &Web, visitor: &Visitor) -> Result<Content> {
     Ok(Content { title, section: Section::Peers, pace, markup })
 }
 
-fn fill(load: &PeerLoad, pins: u64, bytes: u64) -> Markup {
+fn fill(load: &PeerLoad, pins: u64, bytes: u64) -> Html {
     html! {
         (count(pins, "pin")) ", " (size(bytes))
         @if load.capacity_bytes > 0 { (bar(bytes, load.capacity_bytes, Tone::Plain)) }

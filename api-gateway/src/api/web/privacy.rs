@@ -1,6 +1,6 @@
 //! Shows and changes the privacy of pins and names.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::ids::parse_cid;
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::query::Query;
@@ -18,14 +18,14 @@ use super::visitor::Visitor;
 use crate::operations::Subject;
 
 /// The drop-down list for new content. Its first choice leaves the decision to earlier pins and to the default.
-pub fn field(web: &Web, visitor: &Visitor) -> Markup {
+pub fn field(web: &Web, visitor: &Visitor) -> Html {
     let default = format!("default ({})", web.operations.default_privacy(visitor.user.name()).name());
     let choices = [("", default.as_str()), ("private", "private: only after a login"), ("public", "public: anybody")];
     select("Who can read it", PRIVACY_FIELD, &choices.map(|(value, text)| (value.to_owned(), text.to_owned())), "")
 }
 
 /// Marks private content.
-pub fn lock(is_private: bool) -> Markup {
+pub fn lock(is_private: bool) -> Html {
     html! {
         @if is_private {
             " "
@@ -39,7 +39,7 @@ pub fn lock(is_private: bool) -> Markup {
 }
 
 /// The button that gives a pin or a name the other privacy. `page` is its path.
-pub fn switch(visitor: &Visitor, page: &str, is_private: bool) -> Markup {
+pub fn switch(visitor: &Visitor, page: &str, is_private: bool) -> Html {
     let (label, value) = if is_private { ("Make it public", "public") } else { ("Make it private", "private") };
     button(visitor, &format!("{page}/privacy"), label, "", &[(PRIVACY_FIELD, value)])
 }

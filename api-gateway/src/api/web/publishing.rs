@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use http::HeaderMap;
-use maud::{Markup, html};
+use maud::{Html, html};
 use parking_lot::Mutex;
 use pinfold_common::Result;
 use pinfold_common::ids::parse_cid;
@@ -32,7 +32,7 @@ pub fn page_of(name: &str) -> String {
     format!("{ROOT}names/{name}")
 }
 
-pub fn publish_card(visitor: &Visitor, name: &Name) -> Markup {
+pub fn publish_card(visitor: &Visitor, name: &Name) -> Html {
     let page = page_of(&name.name);
     let options = input("Note for the history (optional)", "message", &[("maxlength", "150"), ("autocomplete", "off")]);
     let (state, label, value) = if name.site {
@@ -51,7 +51,7 @@ pub fn publish_card(visitor: &Visitor, name: &Name) -> Markup {
 }
 
 /// `publisher` is the visitor, if the visitor may publish a preview.
-pub fn preview_table(name: &Name, gateway: Option<&str>, publisher: Option<&Visitor>, now: Timestamp) -> Markup {
+pub fn preview_table(name: &Name, gateway: Option<&str>, publisher: Option<&Visitor>, now: Timestamp) -> Html {
     let action = format!("{}/promote", page_of(&name.name));
     html! {
         @if !name.previews.is_empty() {

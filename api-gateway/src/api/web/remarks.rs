@@ -1,13 +1,13 @@
 //! Shows the findings of the verdict. Pure functions.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::model::alert::REPIN;
 use pinfold_doctor::{Finding, Severity};
 
 use super::routes::ROOT;
 use super::text::with_code;
 
-pub fn card(findings: &[Finding]) -> Markup {
+pub fn card(findings: &[Finding]) -> Html {
     let (problems, notes): (Vec<&Finding>, Vec<&Finding>) =
         findings.iter().partition(|finding| finding.severity.needs_action());
     html! {
@@ -25,7 +25,7 @@ pub fn card(findings: &[Finding]) -> Markup {
     }
 }
 
-fn remark(finding: &Finding) -> Markup {
+fn remark(finding: &Finding) -> Html {
     let class = match finding.severity {
         Severity::Failure => "remark failure",
         Severity::Risk => "remark",

@@ -6,7 +6,7 @@ use http::header::{
     X_CONTENT_TYPE_OPTIONS,
 };
 use http::{Response, StatusCode};
-use maud::Markup;
+use maud::Html;
 
 pub type Answer = Response<Body>;
 
@@ -18,7 +18,7 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 );
 const OPENER_POLICY: HeaderName = HeaderName::from_static("cross-origin-opener-policy");
 
-pub fn html(status: StatusCode, markup: Markup) -> Answer {
+pub fn html(status: StatusCode, markup: Html) -> Answer {
     streamed_html(status, Body::from(markup.into_string()))
 }
 

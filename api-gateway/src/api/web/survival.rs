@@ -1,6 +1,6 @@
 //! Draws the zones and machines, with what their failure would mean. Pure functions.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_doctor::survival::{consequence, is_safe, statements};
 use pinfold_proto::types::outage::Scope;
 use pinfold_proto::types::{Outage, Placed, SurvivalReply};
@@ -9,7 +9,7 @@ use super::controls::{Tone, tag};
 use super::text::{count, sentence};
 
 /// The reply lists the peers by zone and machine.
-pub fn card(survival: Option<&SurvivalReply>) -> Markup {
+pub fn card(survival: Option<&SurvivalReply>) -> Html {
     html! {
         section.card aria-labelledby="survival" {
             h2 id="survival" { "What the cluster would survive" }
@@ -33,7 +33,7 @@ pub fn card(survival: Option<&SurvivalReply>) -> Markup {
     }
 }
 
-fn zone(peers: &[Placed], survival: &SurvivalReply) -> Markup {
+fn zone(peers: &[Placed], survival: &SurvivalReply) -> Html {
     let name = &peers[0].zone;
     let machines = html! {
         @for peers in peers.chunk_by(|one, other| one.machine == other.machine) { (machine(peers, survival)) }
@@ -49,7 +49,7 @@ fn zone(peers: &[Placed], survival: &SurvivalReply) -> Markup {
     }
 }
 
-fn machine(peers: &[Placed], survival: &SurvivalReply) -> Markup {
+fn machine(peers: &[Placed], survival: &SurvivalReply) -> Html {
     let name = &peers[0].machine;
     html! {
         li.machine {
@@ -60,7 +60,7 @@ fn machine(peers: &[Placed], survival: &SurvivalReply) -> Markup {
     }
 }
 
-fn member(peer: &Placed) -> Markup {
+fn member(peer: &Placed) -> Html {
     let is_working = peer.follows && (peer.serves || peer.witness);
     let tone = if is_working { Tone::Good } else { Tone::Bad };
     let roles = [(peer.voter, "votes"), (peer.witness, "witness"), (!is_working, "not working")];
@@ -69,7 +69,7 @@ fn member(peer: &Placed) -> Markup {
 }
 
 /// A label with what the failure would do. It has no warning colour, because the layout may be the operator's choice.
-fn effect(scope: Scope, name: &str, survival: &SurvivalReply) -> Markup {
+fn effect(scope: Scope, name: &str, survival: &SurvivalReply) -> Html {
     let outage = survival.outages.iter().find(|outage| outage.scope() == scope && outage.name == name);
     html! {
         @if let Some(outage) = outage {

@@ -1,6 +1,6 @@
 //! Formats numbers, sizes and times so that they are easy to read. The exact values appear on hover. Pure functions.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 pub use pinfold_common::model::phrases::count;
 use pinfold_common::model::phrases::relative_text;
 pub use pinfold_common::size::number_text as number;
@@ -11,12 +11,12 @@ use pinfold_common::time::Timestamp;
 const CID_START: usize = 12;
 const CID_END: usize = 6;
 
-pub fn size(bytes: u64) -> Markup {
+pub fn size(bytes: u64) -> Html {
     html! { span title={ (number(bytes)) " bytes" } { (size_text(bytes)) } }
 }
 
 /// Shows the text between backticks as code.
-pub fn with_code(text: &str) -> Markup {
+pub fn with_code(text: &str) -> Html {
     html! {
         @for (at, part) in text.split('`').enumerate() {
             @if at % 2 == 1 { code { (part) } } @else { (part) }
@@ -25,7 +25,7 @@ pub fn with_code(text: &str) -> Markup {
 }
 
 /// A time relative to now, such as "4 minutes ago", or a dash if the time is not set.
-pub fn time(at: Timestamp, now: Timestamp) -> Markup {
+pub fn time(at: Timestamp, now: Timestamp) -> Html {
     if at.is_unset() {
         return html! { "–" };
     }

@@ -1,6 +1,6 @@
 //! The page that shows what takes up the space.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::Result;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::phrases::{count, forecast, user_name};
@@ -60,7 +60,7 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     Ok(Content { title: "Space".to_owned(), section: Section::Space, pace: Pace::WithPins, markup })
 }
 
-fn chart(title: &str, measure: &str, rows: Markup) -> Markup {
+fn chart(title: &str, measure: &str, rows: Html) -> Html {
     html! {
         section.card {
             table.chart {
@@ -77,11 +77,11 @@ fn chart(title: &str, measure: &str, rows: Markup) -> Markup {
     }
 }
 
-fn row(name: Markup, measure: Markup, details: &str) -> Markup {
+fn row(name: Html, measure: Html, details: &str) -> Html {
     html! { tr { th scope="row" { (name) } td { (measure) } td.number.wide { (details) } } }
 }
 
-fn peer_row(peer: &PeerUsage) -> Markup {
+fn peer_row(peer: &PeerUsage) -> Html {
     let measure = html! {
         @match peer.disk {
             Some(disk) => {
@@ -97,7 +97,7 @@ fn peer_row(peer: &PeerUsage) -> Markup {
 }
 
 /// `most` is the usage of the user who has most.
-fn user_row(user: &UserUsage, most: u64) -> Markup {
+fn user_row(user: &UserUsage, most: u64) -> Html {
     let is_over = user.quota_bytes.is_some_and(|quota| user.charged_bytes >= quota);
     let measure = html! {
         (size(user.charged_bytes))
@@ -113,7 +113,7 @@ fn user_row(user: &UserUsage, most: u64) -> Markup {
     row(name, measure, &format!("{}{limit}", count(user.pins, "pin")))
 }
 
-fn upload_row(visitor: &Visitor, upload: &Reservation) -> Markup {
+fn upload_row(visitor: &Visitor, upload: &Reservation) -> Html {
     let now = Timestamp::now();
     let state = State::of(upload, now.seconds);
     let label = reservation::label(upload);
@@ -139,7 +139,7 @@ pub async fn cancel_upload(web: &Web, visitor: &Visitor, id: &str) -> Result<Ans
     Ok(redirect(&format!("{ROOT}space?done=cancelled")))
 }
 
-fn pin_row(pin: &Pin, largest: u64) -> Markup {
+fn pin_row(pin: &Pin, largest: u64) -> Html {
     let cid = cid_from_bytes(&pin.cid).map(|cid| cid.to_string()).unwrap_or_default();
     let name = html! {
         a href={ (ROOT) "pins/" (cid) } { @if label(pin).is_empty() { code { (short(&cid)) } } @else { (label(pin)) } }

@@ -395,7 +395,7 @@ async fn clients_without_tls_1_3_and_a_certificate_are_disconnected() {
 
     let mut roots = rustls::RootCertStore::empty();
     roots.add(tls.authority().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::http_client::crypto_provider();
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         let config = rustls::ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[version])

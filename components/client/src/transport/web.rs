@@ -8,10 +8,10 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use http::header::{TE, VIA};
 use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
-use pinfold_common::Error;
 use pinfold_common::error::root_cause;
 use pinfold_common::model::phrases::HTTP2_FOR_PROXIES;
 use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
+use pinfold_common::{Error, http_client};
 use tokio::sync::oneshot;
 use tokio_util::codec::LengthDelimitedCodec;
 use tokio_util::io::StreamReader;
@@ -39,9 +39,8 @@ pub struct Web {
 
 impl Web {
     pub fn new(authority: &str, tls: Option<&Connector>, timeout: Option<Duration>) -> Result<Web, String> {
-        let mut builder = reqwest::Client::builder()
+        let mut builder = http_client::http1_only(reqwest::Client::builder())
             .no_proxy()
-            .http1_only()
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_DEADLINE)
             .tcp_keepalive(KEEP_ALIVE);
@@ -51,7 +50,7 @@ impl Web {
             builder = builder.tcp_user_timeout(None);
         }
         if let Some(connector) = tls {
-            builder = builder.use_preconfigured_tls(connector.for_http1());
+            builder = builder.tls_backend_preconfigured(connector.for_http1());
         }
         let origin = format!("{}://{authority}", if tls.is_some() { "https" } else { "http" });
         Ok(Web { client: builder.build().map_err(|error| error.to_string())?, origin: origin.into(), timeout })

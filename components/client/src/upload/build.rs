@@ -229,7 +229,7 @@ impl<'a> Builder<'a> {
             };
             let before = file.metadata().map_err(unreadable)?;
             // What is sent counts towards a quota, so a reading that will be repeated ends early.
-            let from = WhileUnchanged { file: &file, before: Some(&before).filter(|_| reading < MAX_READS), reads: 0 };
+            let from = WhileUnchanged { file: &file, before: (reading < MAX_READS).then_some(&before), reads: 0 };
             let node =
                 self.file(from, self.recipe.attributes(Some(&before)), || format!("reading {}", path.display()))?;
             if !has_changed(&before, &file.metadata().map_err(unreadable)?) {

@@ -91,7 +91,7 @@ async fn victim() {
     let writers = (0..WRITERS).map(|writer| {
         let (node, round) = (node.clone(), round.clone());
         tokio::spawn(async move {
-            for number in 0.. {
+            for number in 0..u32::MAX {
                 let cid = format!("pin-{round}-{writer}-{number}");
                 node.propose(put(&cid)).await.unwrap();
                 println!("acknowledged {cid}");

@@ -30,7 +30,7 @@ use pinfold_common::model::pin::Privacy;
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::{api, types};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::wait::{self, Target};
 use crate::cli::Encoding;

@@ -10,7 +10,7 @@ use ipfs_connector::node::Block;
 use multihash_codetable::Code;
 use pinfold_common::model::pin::PinMode;
 use rand::rngs::StdRng;
-use rand::{Rng as _, RngCore as _};
+use rand::{Rng as _, RngExt as _};
 use sqlx::{ConnectOptions as _, Connection as _};
 use tempfile::TempDir;
 
@@ -144,7 +144,8 @@ impl Sample {
         let page = file.chunks(PAGE_BYTES).nth(case.offset / PAGE_BYTES).unwrap();
         let mut owners = HashMap::new();
         for block in self.blocks() {
-            let pieces = block.data.chunks_exact(UNIQUE_BYTES).chain(block.data.rchunks(UNIQUE_BYTES).take(1));
+            let whole = block.data.as_chunks::<UNIQUE_BYTES>().0.iter().map(|piece| piece.as_slice());
+            let pieces = whole.chain(block.data.rchunks(UNIQUE_BYTES).take(1));
             owners.extend(pieces.map(|piece| (piece, block.cid)));
         }
         page.windows(UNIQUE_BYTES).filter_map(|window| owners.get(window).copied()).collect()

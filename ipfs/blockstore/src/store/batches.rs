@@ -180,7 +180,7 @@ fn describe_blocks(
             row.size = Some(arrival.data.len() as u64);
             row.damage = Damage::None;
             row.checked_at = time;
-            row.checksum = Some(arrival.checksum).filter(|_| !arrival.is_small());
+            row.checksum = (!arrival.is_small()).then_some(arrival.checksum);
             match origin {
                 _ if row.holds > 0 => {}
                 Origin::Adopted(since) => {

@@ -195,7 +195,7 @@ impl Store {
             writing.change_data(id, |block| {
                 block.size = Some(header.data_bytes.into());
                 block.place = Some(place_of(entry).number());
-                block.checksum = Some(header.checksum).filter(|_| header.data_bytes as usize > MAX_SMALL_BYTES);
+                block.checksum = (header.data_bytes as usize > MAX_SMALL_BYTES).then_some(header.checksum);
                 block.damage = Damage::None;
                 block.released_at = if block.holds == 0 { released_at } else { 0 };
                 block.is_removed = block.holds == 0 && is_removed;

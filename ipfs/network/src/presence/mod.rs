@@ -239,7 +239,7 @@ impl Presence {
                     return;
                 }
             }
-            let witnesses: Vec<&Contact> = servers.choose_multiple(&mut rand::rng(), WITNESSES).collect();
+            let witnesses: Vec<&Contact> = servers.sample(&mut rand::rng(), WITNESSES).collect();
             let connections = self.connect(witnesses.into_iter()).await;
             if connections.is_empty() {
                 is_offline = true;

@@ -25,7 +25,7 @@ const MAX_MESSAGE_BYTES: usize = 5 * 1024 * 1024;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 static TLS: LazyLock<Result<TlsConnector, rustls::Error>> = LazyLock::new(|| {
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(pinfold_base::http_client::crypto_provider());
     let config = builder.with_safe_default_protocol_versions()?.with_root_certificates(authorities());
     Ok(Arc::new(config.with_no_client_auth()).into())
 });

@@ -7,7 +7,7 @@ mod operator;
 mod world;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use self::world::{Fate, World};
 

@@ -2,7 +2,7 @@
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use ipfs_unixfs::content::EntryKind;
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types::NameVersion;
@@ -37,7 +37,7 @@ async fn history(opened: &Opened<'_>) -> Result<Vec<State>> {
     Ok(states)
 }
 
-pub async fn render(opened: &Opened<'_>) -> Result<Markup> {
+pub async fn render(opened: &Opened<'_>) -> Result<Html> {
     // An earlier version that cannot be read must not hide the file.
     let history = history(opened).await;
     let found = &opened.found;
@@ -84,7 +84,7 @@ pub async fn render(opened: &Opened<'_>) -> Result<Markup> {
     })
 }
 
-fn history_list(opened: &Opened<'_>, states: &[State], now: Timestamp) -> Markup {
+fn history_list(opened: &Opened<'_>, states: &[State], now: Timestamp) -> Html {
     let current = states.first().and_then(|(_, found)| found.as_ref()).map(|found| found.cid);
     html! {
         ul.rows {
@@ -115,13 +115,13 @@ fn history_list(opened: &Opened<'_>, states: &[State], now: Timestamp) -> Markup
 }
 
 /// The address and the hidden fields of a form that changes this entry. `None` for the top of a name.
-fn form(opened: &Opened<'_>) -> Option<(String, Markup)> {
+fn form(opened: &Opened<'_>) -> Option<(String, Html)> {
     let (name, parent) = opened.path.split_last()?;
     let (action, fields) = opened.form(parent);
     Some((action, html! { (fields) (hidden("entry", &path_value(&[name]))) }))
 }
 
-fn restore_button(opened: &Opened<'_>, number: u64) -> Markup {
+fn restore_button(opened: &Opened<'_>, number: u64) -> Html {
     html! {
         @if let Some((action, fields)) = form(opened) {
             form.inline method="post" action=(action) {
@@ -132,7 +132,7 @@ fn restore_button(opened: &Opened<'_>, number: u64) -> Markup {
     }
 }
 
-fn change_card(opened: &Opened<'_>) -> Markup {
+fn change_card(opened: &Opened<'_>) -> Html {
     let folder = format!("/{}", path_value(&opened.path[..opened.path.len().saturating_sub(1)]));
     html! {
         @if let Some((action, fields)) = form(opened) {

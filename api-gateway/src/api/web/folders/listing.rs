@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use ipfs_unixfs::Link;
 use ipfs_unixfs::content::EntryKind;
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::Result;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
@@ -55,7 +55,7 @@ async fn read(opened: &Opened<'_>, filter: &str, skipped: usize) -> Result<Listi
     Ok(Listing { rows, skipped, matches })
 }
 
-pub async fn render(opened: &Opened<'_>, query: &Query<'_>) -> Result<Markup> {
+pub async fn render(opened: &Opened<'_>, query: &Query<'_>) -> Result<Html> {
     let filter = query.get("q");
     let listing = read(opened, filter, usize::try_from(query.count("from")?).unwrap_or(usize::MAX)).await?;
     let has_pictures = listing.rows.iter().any(|(name, found)| is_picture(name, found));
@@ -110,7 +110,7 @@ pub async fn render(opened: &Opened<'_>, query: &Query<'_>) -> Result<Markup> {
     })
 }
 
-fn filter_form(opened: &Opened<'_>, filter: &str, as_pictures: bool) -> Markup {
+fn filter_form(opened: &Opened<'_>, filter: &str, as_pictures: bool) -> Html {
     html! {
         form.filter role="search" aria-label="This folder" {
             (hidden("path", &path_value(&opened.path)))
@@ -121,7 +121,7 @@ fn filter_form(opened: &Opened<'_>, filter: &str, as_pictures: bool) -> Markup {
     }
 }
 
-fn upload_form(opened: &Opened<'_>) -> Markup {
+fn upload_form(opened: &Opened<'_>) -> Html {
     let action = with_path(opened.label(), "upload", &opened.path);
     html! {
         form.fields.upload.into-folder method="post" action=(action) enctype="multipart/form-data" {
@@ -132,7 +132,7 @@ fn upload_form(opened: &Opened<'_>) -> Markup {
     }
 }
 
-fn checkbox(name: &Bytes) -> Markup {
+fn checkbox(name: &Bytes) -> Html {
     html! {
         input type="checkbox" name="entry" value=(path_value(&[name])) aria-label={ "Select " (name.as_bstr()) };
     }
@@ -142,7 +142,7 @@ fn child(opened: &Opened<'_>, name: &Bytes) -> Vec<Bytes> {
     [&opened.path[..], std::slice::from_ref(name)].concat()
 }
 
-fn table(opened: &Opened<'_>, rows: &[(Bytes, Found)]) -> Markup {
+fn table(opened: &Opened<'_>, rows: &[(Bytes, Found)]) -> Html {
     let now = Timestamp::now();
     let version = opened.version.map(|number| format!("&version={number}")).unwrap_or_default();
     html! {
@@ -182,7 +182,7 @@ fn table(opened: &Opened<'_>, rows: &[(Bytes, Found)]) -> Markup {
     }
 }
 
-fn tiles(opened: &Opened<'_>, rows: &[(Bytes, Found)]) -> Markup {
+fn tiles(opened: &Opened<'_>, rows: &[(Bytes, Found)]) -> Html {
     html! {
         ul.tiles {
             @for (name, found) in rows {
@@ -203,7 +203,7 @@ fn tiles(opened: &Opened<'_>, rows: &[(Bytes, Found)]) -> Markup {
 }
 
 /// The first button is what the Enter key does, so it must not be the one that deletes.
-fn selection_bar(opened: &Opened<'_>, rows: &[(Bytes, Found)]) -> Markup {
+fn selection_bar(opened: &Opened<'_>, rows: &[(Bytes, Found)]) -> Html {
     let above = (0..opened.path.len()).map(|depth| opened.path[..depth].to_vec());
     let below = rows.iter().filter(|(_, found)| found.is_folder()).map(|(name, _)| child(opened, name));
     html! {

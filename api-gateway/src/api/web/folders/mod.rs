@@ -10,7 +10,7 @@ mod listing;
 use std::time::Duration;
 
 use ipfs_unixfs::edit::{EditError, Path};
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::model::names::check_published;
 use pinfold_common::query::Query;
 use pinfold_common::time::Timestamp;
@@ -89,7 +89,7 @@ impl<'a> Opened<'a> {
         self.version.map_or_else(|| folder_page(self.label(), path), |number| version_page(self.label(), path, number))
     }
 
-    fn heading(&self) -> Markup {
+    fn heading(&self) -> Html {
         let name = &self.folder.name;
         let shown = self.version.and_then(|number| name.versions.iter().find(|version| version.number == number));
         // A reader need not be told that it cannot write.
@@ -118,13 +118,13 @@ impl<'a> Opened<'a> {
     }
 
     /// The address and the hidden fields of a form that changes entries of `folder`.
-    fn form(&self, folder: &[bytes::Bytes]) -> (String, Markup) {
+    fn form(&self, folder: &[bytes::Bytes]) -> (String, Html) {
         let fields = html! { (token(self.visitor)) (hidden("path", &path_value(folder))) };
         (format!("{}/files", page_of(self.label())), fields)
     }
 }
 
-async fn in_time(rendering: impl Future<Output = Result<(String, Markup)>>) -> Result<Content> {
+async fn in_time(rendering: impl Future<Output = Result<(String, Html)>>) -> Result<Content> {
     let too_slow = |_| Error::unavailable("the folder could not be read in time; try again, or use `ctl ls`");
     let (title, markup) = tokio::time::timeout(DEADLINE, Box::pin(rendering)).await.map_err(too_slow)??;
     Ok(Content { title, section: Section::Names, pace: Pace::Never, markup })

@@ -1,6 +1,6 @@
 //! Who keeps a pin, and so what a visitor can achieve by unpinning it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::model::names::{holder, holding_name, payer, pinned};
 use pinfold_common::{Code, Result};
 use pinfold_proto::Permission;
@@ -49,7 +49,7 @@ impl Keeping {
         self.users.iter().any(|user| visitor.may(Permission::Admin) || user == visitor.user.name())
     }
 
-    pub fn note(&self) -> Markup {
+    pub fn note(&self) -> Html {
         html! {
             @for name in &self.names {
                 p { "This is a version of " a href=(page_of(name)) { (name) } ", and stays as long as that name keeps it." }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::{current, holder};
 use pinfold_common::model::phrases::{owners, pin_size};
@@ -99,7 +99,7 @@ async fn find(web: &Web, visitor: &Visitor, search: &Search, after: String) -> R
     }
 }
 
-fn filters(web: &Web, visitor: &Visitor, search: &Search) -> Result<Markup> {
+fn filters(web: &Web, visitor: &Visitor, search: &Search) -> Result<Html> {
     let shows = Show::ALL.map(|show| (show.name().to_owned(), show.text().to_owned()));
     let view = if visitor.is_tenant() { None } else { Some(web.operations.members(&visitor.user)?) };
     let mut peers: Vec<(String, String)> = view
@@ -130,7 +130,7 @@ fn filters(web: &Web, visitor: &Visitor, search: &Search) -> Result<Markup> {
     })
 }
 
-fn results(visitor: &Visitor, search: &Search, reply: &SearchReply, names: &[Name], after: &str) -> Markup {
+fn results(visitor: &Visitor, search: &Search, reply: &SearchReply, names: &[Name], after: &str) -> Html {
     let (back, forward) = if search.order == Order::Newest { ("Newest", "Older") } else { ("First", "Next") };
     let first = format!("{ROOT}pins?{}", search.address());
     html! {
@@ -164,7 +164,7 @@ fn name_of_version<'a>(found: &FoundPin, names: &'a [Name]) -> Option<&'a Name> 
 }
 
 /// Each of `names` gets one row for all its versions: that of the current one, or else the first.
-pub fn table(pins: &[FoundPin], names: &[Name], now: Timestamp) -> Markup {
+pub fn table(pins: &[FoundPin], names: &[Name], now: Timestamp) -> Html {
     let mut rows: Vec<(&FoundPin, Option<&Name>)> = Vec::new();
     for found in pins {
         let name = name_of_version(found, names);
@@ -193,7 +193,7 @@ pub fn table(pins: &[FoundPin], names: &[Name], now: Timestamp) -> Markup {
     }
 }
 
-fn row(found: &FoundPin, folder: Option<&Name>, now: Timestamp) -> Markup {
+fn row(found: &FoundPin, folder: Option<&Name>, now: Timestamp) -> Html {
     let pin = found.pin.clone().unwrap_or_default();
     let cid = cid_from_bytes(&pin.cid).map(|cid| cid.to_string()).unwrap_or_default();
     let name = label(&pin).to_owned();
@@ -228,6 +228,6 @@ fn row(found: &FoundPin, folder: Option<&Name>, now: Timestamp) -> Markup {
 }
 
 /// Returns hidden form fields with the conditions of a search, so that the submitted form applies to the same pins.
-pub fn search_fields(search: &Search) -> Markup {
+pub fn search_fields(search: &Search) -> Html {
     html! { @for (name, value) in search.fields() { (hidden(name, &value)) } }
 }

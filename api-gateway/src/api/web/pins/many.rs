@@ -10,7 +10,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::StatusCode;
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::phrases::copies;
 use pinfold_common::query::Query;
@@ -213,7 +213,7 @@ async fn preview(web: &Web, visitor: &Visitor, search: &Search, change: Option<&
     }
 }
 
-fn choice(search: &Search, name: &str, label: &str, fields: &Markup) -> Markup {
+fn choice(search: &Search, name: &str, label: &str, fields: &Html) -> Html {
     html! {
         section.card {
             h2 { (label) }
@@ -228,7 +228,7 @@ fn choice(search: &Search, name: &str, label: &str, fields: &Markup) -> Markup {
 }
 
 /// The form that carries out a change. `number` is the exact number of pins in the preview.
-fn confirm(visitor: &Visitor, search: &Search, change: &Change, number: Option<u64>) -> Markup {
+fn confirm(visitor: &Visitor, search: &Search, change: &Change, number: Option<u64>) -> Html {
     let copies = match change {
         Change::Unpin | Change::Retry => None,
         Change::Copies(choices) => choices.copies_field(),
@@ -268,7 +268,7 @@ pub fn change(web: &Arc<Web>, visitor: &Visitor, form: &Query<'_>) -> Result<Ans
     let markup = html! {
         h1 { "Changing pins" }
         p.lead { "Keep this page open until the change is complete. If the change stops early, start it again." }
-        div.steps role="status" { (PreEscaped(PROGRESS)) }
+        div.steps role="status" { (Html::from_already_escaped_const(PROGRESS)) }
         p { a href={ (ROOT) "pins?" (search.address()) } { "Back to the list" } }
     };
     let content = Content { title: "Changing pins".to_owned(), section: Section::Pins, pace: Pace::Never, markup };
@@ -415,7 +415,7 @@ impl Run {
     }
 
     /// Reports the progress so far. The page contains all reports, but its style sheet hides all except the last one.
-    fn report(&self, is_done: bool) -> Markup {
+    fn report(&self, is_done: bool) -> Html {
         let failed = if self.failed == 0 { String::new() } else { format!(", {} failed", number(self.failed)) };
         html! {
             div {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::content_address::other_version;
 use pinfold_common::ids::{parse_cid, peer_from_bytes};
 use pinfold_common::model::phrases::copies;
@@ -150,7 +150,7 @@ async fn ask_peers(web: &Web, visitor: &Visitor, cid: &Cid) -> Result<Vec<PeerSt
 }
 
 /// The CID, and buttons that open the content or copy a link.
-fn address(cid: &Cid, pin: Option<&types::Pin>, gateway: Option<&str>, now: Timestamp) -> Markup {
+fn address(cid: &Cid, pin: Option<&types::Pin>, gateway: Option<&str>, now: Timestamp) -> Html {
     let is_private = pin.is_some_and(is_private);
     let link = gateway.filter(|_| !is_private).map(|gateway| format!("{gateway}/ipfs/{cid}"));
     let named_owners = pin.into_iter().flat_map(|pin| &pin.owners).filter(|owner| !owner.is_empty());
@@ -176,7 +176,7 @@ fn address(cid: &Cid, pin: Option<&types::Pin>, gateway: Option<&str>, now: Time
     }
 }
 
-fn announced(announcements: &[(String, Timestamp)], now: Timestamp) -> Markup {
+fn announced(announcements: &[(String, Timestamp)], now: Timestamp) -> Html {
     html! {
         @if !announcements.is_empty() {
             p.soft id="announced" {
@@ -192,7 +192,7 @@ fn announced(announcements: &[(String, Timestamp)], now: Timestamp) -> Markup {
 }
 
 /// Says in one sentence what is missing.
-fn situation(peers: &[&PeerStatus]) -> Markup {
+fn situation(peers: &[&PeerStatus]) -> Html {
     let complete = peers.iter().filter(|peer| status_of(peer) == TrackerStatus::Pinned).count();
     let missing = peers.len() - complete;
     if missing == 0 {
@@ -221,7 +221,7 @@ fn copies_card(
     zones: &HashMap<Vec<u8>, String>,
     options: &types::PinOptions,
     now: Timestamp,
-) -> Markup {
+) -> Html {
     let wanted = copies(options.replication_factor_min, options.replication_factor_max);
     html! {
         section.card aria-labelledby="copies" {
@@ -234,7 +234,7 @@ fn copies_card(
     }
 }
 
-fn copy(peer: &PeerStatus, zone: Option<&String>, now: Timestamp) -> Markup {
+fn copy(peer: &PeerStatus, zone: Option<&String>, now: Timestamp) -> Html {
     let status = status_of(peer);
     let (tone, text) = label(status);
     let id = peer_from_bytes(&peer.peer).map(|peer| peer.to_string()).unwrap_or_default();
@@ -264,7 +264,7 @@ fn copy(peer: &PeerStatus, zone: Option<&String>, now: Timestamp) -> Markup {
 }
 
 /// The progress of a download.
-fn received(peer: &PeerStatus, now: Timestamp) -> Markup {
+fn received(peer: &PeerStatus, now: Timestamp) -> Html {
     html! {
         p {
             "Received " (count(peer.blocks, "block")) ", " (size(peer.bytes))
@@ -274,7 +274,7 @@ fn received(peer: &PeerStatus, now: Timestamp) -> Markup {
     }
 }
 
-fn details(cid: &Cid, pin: &types::Pin, previous: Option<&str>, now: Timestamp) -> Markup {
+fn details(cid: &Cid, pin: &types::Pin, previous: Option<&str>, now: Timestamp) -> Html {
     let options = pin.options.clone().unwrap_or_default();
     html! {
         h2 id="details" { "Details" }
@@ -310,14 +310,7 @@ fn details(cid: &Cid, pin: &types::Pin, previous: Option<&str>, now: Timestamp) 
     }
 }
 
-fn actions(
-    web: &Web,
-    visitor: &Visitor,
-    cid: &Cid,
-    pin: &types::Pin,
-    peers: &[PeerStatus],
-    keeping: &Keeping,
-) -> Markup {
+fn actions(web: &Web, visitor: &Visitor, cid: &Cid, pin: &types::Pin, peers: &[PeerStatus], keeping: &Keeping) -> Html {
     let options = pin.options.clone().unwrap_or_default();
     let path = format!("{ROOT}pins/{cid}");
     let members = web.operations.storing_peers(&visitor.user);

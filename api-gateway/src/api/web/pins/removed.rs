@@ -1,6 +1,6 @@
 //! The pins that have been removed or have expired, and the way to bring them back.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use pinfold_common::ids::{cid_from_bytes, parse_cid};
 use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::label;
@@ -63,7 +63,7 @@ pub async fn show(web: &Web, visitor: &Visitor, query: &Query<'_>) -> Result<Con
     Ok(Content { title: "Removed pins".to_owned(), section: Section::Pins, pace: Pace::WithPins, markup })
 }
 
-fn content_tag(content: RemovedContent) -> Markup {
+fn content_tag(content: RemovedContent) -> Html {
     match content {
         RemovedContent::Present => tag(Tone::Good, "still there"),
         RemovedContent::Unknown => tag(Tone::Warning, "unknown"),
@@ -73,7 +73,7 @@ fn content_tag(content: RemovedContent) -> Markup {
 }
 
 /// Says who removed a pin, and when.
-pub fn history(removal: &Removal, now: Timestamp) -> Markup {
+pub fn history(removal: &Removal, now: Timestamp) -> Html {
     html! {
         @if removal.purged { "Purged " } @else if removal.expired { "Expired " } @else { "Removed " }
         (time(removal.time.map(Timestamp::from).unwrap_or_default(), now))
@@ -83,7 +83,7 @@ pub fn history(removal: &Removal, now: Timestamp) -> Markup {
     }
 }
 
-pub fn restore_button(visitor: &Visitor, cid: &Cid, removal: &Removal) -> Markup {
+pub fn restore_button(visitor: &Visitor, cid: &Cid, removal: &Removal) -> Html {
     let owner = payer(&removal.owner);
     let may_restore = visitor.may(Permission::Admin) || (visitor.may(Permission::Pin) && owner == visitor.user.name());
     html! {

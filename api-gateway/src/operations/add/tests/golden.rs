@@ -29,7 +29,7 @@ impl Options {
             shape: Shape {
                 layout: Layout::parse(&self.layout).unwrap(),
                 chunker: Chunker::parse(&self.chunker).unwrap(),
-                raw_leaves: Some(self.raw_leaves).filter(|_| !self.preserve),
+                raw_leaves: (!self.preserve).then_some(self.raw_leaves),
                 preserve_mode: self.preserve,
                 preserve_mtime: self.preserve,
                 cid_version: self.cid_version,

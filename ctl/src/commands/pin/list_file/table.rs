@@ -10,7 +10,7 @@ use pinfold_common::time::{OfDay, parse_time};
 
 use super::{Entries, Entry, from_start, problem};
 
-const DELIMITERS: [u8; 3] = [b'\t', b',', b';'];
+const DELIMITERS: [u8; 3] = *b"\t,;";
 /// Titles of the column with the content, without punctuation. Earlier ones take precedence.
 const ADDRESS_TITLES: [&str; 9] =
     ["cid", "rootcid", "ipfscid", "contentid", "ipfspinhash", "ipfshash", "hash", "root", "url"];

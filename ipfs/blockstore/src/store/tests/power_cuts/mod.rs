@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use pinfold_test_support::scope::{scope, seed};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use self::disk::{Disk, Image, Sync};
 use super::*;
@@ -57,8 +57,7 @@ impl History {
         let leaves: Vec<Verified> = (0..).zip(LEAF_SIZES).map(|(number, size)| unique(number, size)).collect();
         let mut dag = |number: usize| {
             let own = unique(100 + number as u64, *LEAF_SIZES.choose(&mut random).unwrap());
-            let children: Vec<Verified> =
-                [own].into_iter().chain(leaves.choose_multiple(&mut random, 3).cloned()).collect();
+            let children: Vec<Verified> = [own].into_iter().chain(leaves.sample(&mut random, 3).cloned()).collect();
             [vec![parent(number as u32, &children)], children].concat()
         };
         let dags = (0..DAGS).map(&mut dag).collect();
