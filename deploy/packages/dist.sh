@@ -76,7 +76,7 @@ build_with_profile() {
     cargo zigbuild --config target-applies-to-host=true --target "$1.$glibc" "${cargo_arguments[@]}"
 
   # The compiler silently ignores a profile whose functions have other names. These names depend on the ID of the crate.
-  mapfile -t libraries < <(ls -t "$built/$1"/lto/deps/libconsensus_svc-*.rlib)
+  mapfile -t libraries < <(ls -t "$built/$1"/lto/build/consensus-svc/*/out/libconsensus_svc-*.rlib)
   crate_id=$(ar t "${libraries[0]}" | grep -o 'consensus_svc\.[0-9a-f]*-cgu')
   if ! grep -qF "$crate_id" "$saved"; then
     echo "the profile was made with another compiler or other settings: run make dist with PGO_PROFILE=train," \

@@ -39,9 +39,11 @@ pub struct TestCluster {
     _permit: OwnedSemaphorePermit,
 }
 
-/// The programs of all services. Cargo puts them into a parent folder of the test binary.
+/// The programs of all services. Cargo puts them into a folder above the test binary.
 pub fn programs() -> Programs {
-    let programs = Programs::find();
+    let own = std::env::current_exe().expect("the path of the test");
+    let folder = own.ancestors().find(|folder| folder.join("consensus-svc").is_file());
+    let programs = folder.map_or_else(Programs::find, |folder| Programs::in_folder(folder.to_owned()));
     for name in ["consensus-svc", "monitor-svc", "ipfs-connector", "api-gateway", "ctl"] {
         programs.path(name).unwrap_or_else(|error| panic!("{error}; run the tests with `make test`"));
     }
