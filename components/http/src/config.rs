@@ -132,7 +132,7 @@ fn headers(file: &File, section: &str) -> Result<Vec<(HeaderName, HeaderValue)>>
     for (name, values) in file.lists(&format!("{section}.headers"))? {
         let parsed = HeaderName::from_bytes(name.as_bytes()).map_err(|_| bad(&name, "invalid header name"))?;
         for value in values {
-            let value = HeaderValue::from_str(&value).map_err(|_| bad(&name, "invalid header value"))?;
+            let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| bad(&name, "invalid header value"))?;
             headers.push((parsed.clone(), value));
         }
     }
@@ -151,6 +151,12 @@ mod tests {
             file = file.with(&format!("api.restapi.{name}"), value.clone());
         }
         HttpConfig::from_file(&file, "api.restapi")
+    }
+
+    #[test]
+    fn a_configured_header_may_have_any_letters() {
+        let headers = config(&[("headers", json!({"x-place": ["Zürich"]}))]).unwrap().headers;
+        assert_eq!(headers[0].1.as_bytes(), "Zürich".as_bytes());
     }
 
     #[test]

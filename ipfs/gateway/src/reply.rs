@@ -59,8 +59,8 @@ impl Reply {
 
     /// Sets a header. Bytes that a header cannot contain are dropped.
     pub fn with(mut self, name: &'static str, value: &str) -> Reply {
-        let value = HeaderValue::from_str(value).or_else(|_| {
-            // Paths in headers often contain UTF-8, which HTTP allows as opaque bytes.
+        // Paths in headers often contain UTF-8, which HTTP allows as opaque bytes.
+        let value = HeaderValue::from_bytes(value.as_bytes()).or_else(|_| {
             let bytes: Vec<u8> = value.bytes().filter(|byte| !byte.is_ascii_control()).collect();
             HeaderValue::from_bytes(&bytes)
         });

@@ -117,7 +117,8 @@ pub fn authorization(secret: &str) -> Result<HeaderMap> {
         "bearer" => format!("Bearer {}", rest.trim_start()),
         _ => format!("Bearer {secret}"),
     };
-    let mut value = HeaderValue::from_str(&value).map_err(|_| Error::invalid("must be one line of text"))?;
+    let mut value =
+        HeaderValue::from_bytes(value.as_bytes()).map_err(|_| Error::invalid("must be one line of text"))?;
     value.set_sensitive(true);
     Ok(HeaderMap::from_iter([(AUTHORIZATION, value)]))
 }

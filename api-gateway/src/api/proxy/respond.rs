@@ -129,7 +129,10 @@ pub fn forwarded(head: &ForwardReplyHead, data: BoxStream<'static, Result<Bytes>
     let status = u16::try_from(head.status).ok().and_then(|status| StatusCode::from_u16(status).ok());
     let status = status.ok_or_else(|| Error::internal(format!("Kubo answered with status {}", head.status)))?;
     let headers = head.headers.iter().filter_map(|header| {
-        Some((HeaderName::from_bytes(header.key.as_bytes()).ok()?, HeaderValue::from_str(&header.value).ok()?))
+        Some((
+            HeaderName::from_bytes(header.key.as_bytes()).ok()?,
+            HeaderValue::from_bytes(header.value.as_bytes()).ok()?,
+        ))
     });
     let headers: HeaderMap = headers.collect();
     let is_json = headers.get(CONTENT_TYPE) == Some(&JSON);

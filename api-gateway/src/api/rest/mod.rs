@@ -197,7 +197,7 @@ fn location(parts: &Parts, path: &str) -> String {
 
 fn redirect(status: StatusCode, location: &str) -> Answer {
     let mut answer = respond::bare(status);
-    if let Ok(location) = HeaderValue::from_str(location) {
+    if let Ok(location) = HeaderValue::from_bytes(location.as_bytes()) {
         answer.headers_mut().insert(LOCATION, location);
     }
     answer

@@ -87,7 +87,7 @@ impl Call<'_> {
         let mut answer = pin_answer(reply.pin.as_ref(), source)?;
         if states_privacy {
             for warning in self.rest.operations.privacy_warnings(&self.user, Subject::Pins(vec![cid])).await {
-                if let Ok(value) = HeaderValue::from_str(&warning) {
+                if let Ok(value) = HeaderValue::from_bytes(warning.as_bytes()) {
                     answer.headers_mut().append("x-privacy-warning", value);
                 }
             }

@@ -33,7 +33,7 @@ pub fn streamed_html(status: StatusCode, body: Body) -> Answer {
 pub fn redirect(location: &str) -> Answer {
     let mut answer = Response::new(Body::empty());
     *answer.status_mut() = StatusCode::SEE_OTHER;
-    if let Ok(location) = HeaderValue::from_str(location) {
+    if let Ok(location) = HeaderValue::from_bytes(location.as_bytes()) {
         answer.headers_mut().insert(LOCATION, location);
     }
     answer

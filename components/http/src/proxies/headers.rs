@@ -112,8 +112,10 @@ mod tests {
     fn examine(trusted: &[&str], sender: &str, lines: &str) -> (Option<Forwarded>, HeaderMap) {
         let proxies = TrustedProxies::from_file(&File::defaults().with(KEY, trusted.into())).unwrap();
         let pairs = lines.lines().map(|line| line.split_once(": ").unwrap());
-        let mut request =
-            pairs.fold(Request::get("/"), |request, (name, value)| request.header(name, value)).body(()).unwrap();
+        let mut request = pairs
+            .fold(Request::get("/"), |request, (name, value)| request.header(name, value.as_bytes()))
+            .body(())
+            .unwrap();
         (proxies.examine(&mut request, sender.parse().unwrap()), request.headers().clone())
     }
 

@@ -42,5 +42,5 @@ fn location(request: &Request<Body>) -> Option<HeaderValue> {
     let host = request.headers().get(HOST)?.to_str().ok()?;
     let host: http::uri::Authority = host.parse().ok()?;
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-    HeaderValue::from_str(&format!("https://{host}{path}")).ok()
+    HeaderValue::from_bytes(format!("https://{host}{path}").as_bytes()).ok()
 }
