@@ -106,13 +106,14 @@ check_ctl() {
   grep -q quota out
 }
 
+# $1 is a new name. In one from before its start, the peer would take rclone's first deletion for a clean-up.
 check_webdav() {
   remote() { rclone --retries 1 --ca-cert fullchain.pem "$@" > out 2>&1; }
   new_file 3000000
-  remote sync site pinfold:files
-  remote moveto pinfold:files/file 'pinfold:files/a & b'
-  remote sync site pinfold:files
-  remote check --download site pinfold:files
+  remote sync site "pinfold:$1"
+  remote moveto "pinfold:$1/file" "pinfold:$1/a & b"
+  remote sync site "pinfold:$1"
+  remote check --download site "pinfold:$1"
 }
 
 # nginx ends its connection several times meanwhile.
@@ -165,7 +166,7 @@ for name in nginx caddy traefik; do
   check_http
   check_ctl
   check_deployed_settings $name
-  check_webdav
+  check_webdav "deployed-$name"
   stop "$proxy"
 done
 
@@ -179,7 +180,7 @@ for name in nginx caddy traefik; do
   start_proxy $name
   check_http
   check_ctl
-  check_webdav
+  check_webdav "ordinary-$name"
   stop "$proxy"
 done
 
