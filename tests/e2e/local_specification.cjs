@@ -7,3 +7,11 @@ const { createRequire } = require('node:module')
 const parser = createRequire(realpathSync(process.argv[1]))('swagger-parser')
 const read = parser.dereference.bind(parser)
 parser.dereference = () => read(process.env.PINNING_SPECIFICATION)
+
+// Node.js no longer has these functions, which the checker's library enjoi calls.
+Object.assign(require('node:util'), {
+  isFunction: (value) => typeof value === 'function',
+  isNumber: (value) => typeof value === 'number',
+  isObject: (value) => value !== null && typeof value === 'object',
+  isUndefined: (value) => value === undefined,
+})

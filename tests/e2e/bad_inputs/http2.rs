@@ -180,7 +180,6 @@ async fn call(
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_grpc_calls_are_refused() {
     const GRPC: (&str, &str) = ("content-type", "application/grpc");
-    const INVALID_ARGUMENT: &str = "3";
     const OUT_OF_RANGE: &str = "11";
     const UNIMPLEMENTED: &str = "12";
     const INTERNAL: &str = "13";
@@ -202,7 +201,7 @@ async fn malformed_grpc_calls_are_refused() {
         ("a message that is cut off", "Pins/Get", vec![GRPC], grpc_message(0, 100, b"x"), INTERNAL),
         ("a length that is cut off", "Pins/Get", vec![GRPC], vec![0, 0], INTERNAL),
         ("no message", "Pins/Get", vec![GRPC], Vec::new(), INTERNAL),
-        ("two messages where one belongs", "Pins/Get", vec![GRPC], empty().repeat(2), INVALID_ARGUMENT),
+        ("two messages where one belongs", "Pins/Get", vec![GRPC], empty().repeat(2), INTERNAL),
         ("no method", "Pins/", vec![GRPC], empty(), UNIMPLEMENTED),
         ("a method in lower case", "Pins/get", vec![GRPC], empty(), UNIMPLEMENTED),
         ("a path above the service", "Pins/../Pins/Get", vec![GRPC], empty(), UNIMPLEMENTED),

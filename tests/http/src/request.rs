@@ -63,7 +63,7 @@ impl Request {
             request = request.header("Accept-Encoding", "gzip");
         }
         for (name, value) in &self.headers {
-            request = request.header(name, value);
+            request = request.header(name, value.as_bytes());
         }
         if let Some(body) = &self.body {
             request = request.header(CONTENT_LENGTH, body.len());
