@@ -85,6 +85,15 @@ mod tests {
         assert!(!verify("correct horse", "not a hash"));
     }
 
+    /// A test vector of Argon2's reference implementation, in the form in which all releases store hashes.
+    #[test]
+    fn a_stored_hash_stays_valid() {
+        assert!(verify(
+            "password",
+            "$argon2id$v=19$m=256,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4"
+        ));
+    }
+
     #[test]
     fn new_passwords_have_a_minimum_and_a_maximum_length() {
         assert!(check_new("7 chars").is_err() && check_new(&"x".repeat(1025)).is_err());
