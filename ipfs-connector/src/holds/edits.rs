@@ -154,19 +154,28 @@ impl Holds {
     }
 
     async fn review_holds(&self, node: &EmbeddedNode, holds: Vec<Hold>, names: &[Name]) -> Result<()> {
-        let (mut exposed, mut over) = (Vec::new(), Vec::new());
+        let (mut changed, mut over) = (Vec::new(), Vec::new());
+        let mut of_removed_public = BTreeSet::new();
         for hold in holds {
             let (terms, name) = (Terms::of(&hold), name_of(&hold, names));
-            if terms.is_public && name.is_none_or(|name| name.private) {
-                exposed.push(Hold { number: Terms { is_public: false, ..terms }.number(), ..hold.clone() });
+            match name {
+                Some(name) if terms.is_public && name.private => {
+                    changed.push(Hold { number: Terms { is_public: false, ..terms }.number(), ..hold.clone() });
+                }
+                None if terms.is_public => of_removed_public.extend([hold.id]),
+                Some(_) | None => {}
             }
             if name.is_none_or(|name| terms.is_purged(name)) || self.table.age(&hold) >= i64::from(terms.seconds) {
                 over.push(hold);
             }
         }
+        // A removed name may have become private before.
+        let exposed: Vec<u64> = changed.iter().map(|hold| hold.id).chain(of_removed_public.iter().copied()).collect();
         if !exposed.is_empty() {
-            node.store().set_privacy(&Vec::from_iter(exposed.iter().map(|hold| hold.id)), Privacy::Private).await?;
-            self.table.update(exposed).await?;
+            node.store().set_privacy(&exposed, Privacy::Private).await?;
+        }
+        if !changed.is_empty() {
+            self.table.update(changed).await?;
         }
 
         // The name or the pin of an edit may be newer than what this peer knows.
@@ -179,7 +188,11 @@ impl Holds {
         for trace in traces_of(&over, &known, self.table.now()) {
             node.store().save_hold(trace, &[], Privacy::Private, None).await?;
         }
-        self.table.end(&Vec::from_iter(over.iter().map(|hold| hold.id)), Release::Unpinned).await
+        // What was hidden only as a precaution must not look like removed private content.
+        let (hidden, others): (Vec<u64>, Vec<u64>) =
+            over.iter().map(|hold| hold.id).partition(|id| of_removed_public.contains(id));
+        self.table.end(&hidden, Release::Unwanted).await?;
+        self.table.end(&others, Release::Unpinned).await
     }
 
     /// Forgets the traces whose garbage is gone, and returns those of purged names.

@@ -142,6 +142,7 @@ const FROM_3: &str = concat!(
     DROP TRIGGER IF EXISTS node_released; DROP TRIGGER IF EXISTS children_counted; DROP TRIGGER IF EXISTS node_judged;
     ALTER TABLE blocks ADD COLUMN place INTEGER;
     ALTER TABLE blocks ADD COLUMN private INTEGER NOT NULL DEFAULT 0;
+    ALTER TABLE blocks ADD COLUMN was_public INTEGER NOT NULL DEFAULT 0;
     ALTER TABLE nodes ADD COLUMN private_refs INTEGER NOT NULL DEFAULT 0;
     ALTER TABLE nodes ADD COLUMN private INTEGER NOT NULL DEFAULT 0;
     ALTER TABLE links ADD COLUMN private INTEGER NOT NULL DEFAULT 0;
@@ -186,7 +187,7 @@ const FROM_2: &str = concat!(
 
 /// In these tables, "lease" means a hold. `released_at` and `touched_at` are times of the running clock.
 const TABLES: &str = concat!(
-    blocks_table!(", place INTEGER, private INTEGER NOT NULL DEFAULT 0"),
+    blocks_table!(", place INTEGER, private INTEGER NOT NULL DEFAULT 0, was_public INTEGER NOT NULL DEFAULT 0"),
     ";",
     old_hashes_index!(),
     ";",
@@ -260,7 +261,7 @@ mod tests {
     #[tokio::test]
     async fn format_2_keeps_its_rows_and_its_index() {
         let new_parts = concat!(
-            blocks_table!(", place INTEGER, private INTEGER NOT NULL DEFAULT 0"),
+            blocks_table!(", place INTEGER, private INTEGER NOT NULL DEFAULT 0, was_public INTEGER NOT NULL DEFAULT 0"),
             ";",
             old_hashes_index!(),
             ";",
@@ -307,8 +308,9 @@ mod tests {
             INSERT INTO meta VALUES ('upload_pin 0a', 51), ('upload_used 0a', 77), ('upload_reservation 0a', -2),
               ('upload_pin 0b', 52), ('upload_used 0b', 78);";
         let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
-        let tables =
-            TABLES.replace(", place INTEGER, private INTEGER NOT NULL DEFAULT 0)", ")").replace(packs_tables!(), "");
+        let tables = TABLES
+            .replace(", place INTEGER, private INTEGER NOT NULL DEFAULT 0, was_public INTEGER NOT NULL DEFAULT 0)", ")")
+            .replace(packs_tables!(), "");
         let format_3 = without_privacy(&tables.replace(holds_table!(), old_parts)) + rows;
         sqlx::raw_sql(sqlx::AssertSqlSafe(format_3)).execute(&mut connection).await.unwrap();
 

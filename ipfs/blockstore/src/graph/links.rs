@@ -146,15 +146,20 @@ impl Writing {
         }
     }
 
-    /// Removes all links of these parents. `mark` gets each child's block, and the number of references that the child
-    /// has left.
-    async fn unlink(&mut self, parents: &[i64], mark: impl Fn(&mut BlockRow, i64)) -> sqlx::Result<()> {
+    /// Removes all links of these parents. `mark` gets each child's block, the number of references that the child has
+    /// left, and its privacy so far.
+    async fn unlink(&mut self, parents: &[i64], mark: impl Fn(&mut BlockRow, i64, Privacy)) -> sqlx::Result<()> {
         loop {
             let links = self.follow(parents, Direction::ToChildren, 0).await?;
             self.remove_links(&links).await?;
+            // A block may be public although what lies below it is not.
+            let private = links.iter().filter(|(_, child)| self.node(*child).is_some_and(|child| child.is_private));
+            let private: HashSet<i64> = private.map(|(_, child)| child / NODES_PER_BLOCK).collect();
             for (_, child) in &links {
-                let refs = self.node(*child).map_or(0, |child| child.refs);
-                self.change_block(child / NODES_PER_BLOCK, |block| mark(block, refs));
+                let (id, refs) = (child / NODES_PER_BLOCK, self.node(*child).map_or(0, |child| child.refs));
+                self.change_block(id, |block| {
+                    mark(block, refs, Privacy::of(block.is_private || private.contains(&id)))
+                });
             }
             if links.len() < LINKS_AT_ONCE {
                 return Ok(());
@@ -169,13 +174,14 @@ impl Writing {
             return Ok(());
         }
         let time = match why {
-            Release::Unwanted => None,
+            Release::Unwanted | Release::Hidden => None,
             Release::Purged => Some(PURGED_AT),
             Release::Expired | Release::Unpinned => Some(clock.stamp(self).await?),
         };
-        let mark = |block: &mut BlockRow, _| {
+        let mark = |block: &mut BlockRow, _, privacy: Privacy| {
             if let Some(time) = time {
                 block.released_at = time;
+                block.was_public = !privacy.is_private();
                 block.is_removed |= why != Release::Expired;
             }
         };
@@ -184,9 +190,13 @@ impl Writing {
 
     /// The same for holds. They leave no mark on the blocks that others still need, and do not undo a purge.
     pub async fn release_holds(&mut self, holds: &[i64], why: Release, clock: &RunningClock) -> sqlx::Result<()> {
-        let time = if why == Release::Unwanted { None } else { Some(clock.stamp(self).await?) };
-        let mark = |block: &mut BlockRow, refs: i64| {
+        let is_wanted = !matches!(why, Release::Unwanted | Release::Hidden);
+        let time = if is_wanted { Some(clock.stamp(self).await?) } else { None };
+        let mark = |block: &mut BlockRow, refs: i64, privacy: Privacy| {
             if refs <= 0 {
+                if why != Release::Unwanted {
+                    block.was_public = is_wanted && !privacy.is_private();
+                }
                 block.released_at = time.filter(|_| block.released_at >= 0).unwrap_or(block.released_at);
                 block.is_removed |= why != Release::Expired;
             }
@@ -226,7 +236,7 @@ impl Writing {
     pub async fn clear(&mut self, blocks: &[i64]) -> sqlx::Result<()> {
         self.load(blocks.iter().copied()).await?;
         let nodes: Vec<i64> = blocks.iter().flat_map(|block| self.node_ids_of(*block)).collect();
-        self.unlink(&nodes, |_, _| {}).await?;
+        self.unlink(&nodes, |_, _, _| {}).await?;
 
         self.load(blocks.iter().copied()).await?;
         for id in nodes {

@@ -87,6 +87,8 @@ impl Node {
 pub enum Release {
     /// Nobody will want the blocks back, and strangers do not get them.
     Unwanted,
+    /// The same, and from now on they count as left from private content.
+    Hidden,
     /// They stay for the retention time, and strangers still get them.
     Expired,
     /// The same, but strangers do not get them.

@@ -16,6 +16,8 @@ pub struct BlockRow {
     pub is_removed: bool,
     pub checksum: Option<Checksum>,
     pub is_private: bool,
+    /// Whether `released_at` stems from something public. Any later upload changes `is_private`, even if it fails.
+    pub was_public: bool,
 }
 
 impl Default for BlockRow {
@@ -32,6 +34,7 @@ impl Default for BlockRow {
             is_removed: false,
             checksum: None,
             is_private: true,
+            was_public: false,
         }
     }
 }
@@ -136,6 +139,9 @@ impl BlockRow {
     /// Takes over why and when a block that links to it has been released.
     pub fn inherit_release(&mut self, above: &BlockRow) {
         self.is_removed |= above.is_removed;
+        if above.released_at >= self.released_at {
+            self.was_public = above.was_public;
+        }
         self.released_at = if above.released_at < 0 { PURGED_AT } else { self.released_at.max(above.released_at) };
     }
 }

@@ -19,7 +19,7 @@ macro_rules! rows_of {
     ($id:expr) => {
         concat!(
             "SELECT json_group_array(json_array(j.key, hex(checksum),
-                json_array(b.id, size + 0, small + 0, place + 0, damaged + 0, checked_at + 0, holds + 0, released_at + 0, removed + 0, b.private + 0),
+                json_array(b.id, size + 0, small + 0, place + 0, damaged + 0, checked_at + 0, holds + 0, released_at + 0, removed + 0, b.private + 0, was_public + 0),
                 json_array(n.id, state + 0, parsed + 0, refs + 0, needed + 0, lacks + 0, whole + 0, lease + 0, private_refs + 0, n.private + 0))),
                 (SELECT ifnull(max(id), 0) FROM blocks)
             FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
@@ -30,20 +30,21 @@ macro_rules! rows_of {
 }
 
 /// The position in the list, the checksum, and the columns of a block and of one of its nodes.
-type Found = (usize, String, [Option<i64>; 10], [Option<i64>; 10]);
+type Found = (usize, String, [Option<i64>; 11], [Option<i64>; 10]);
 
 // The statements of a flush. Each takes a list, except where it says otherwise.
 const INSERT_BLOCKS: &str = "INSERT INTO blocks
-        (id, size, small, place, damaged, checked_at, holds, released_at, removed, checksum, short_key, hash, private)
+        (id, size, small, place, damaged, checked_at, holds, released_at, removed, checksum, short_key, hash, private, was_public)
     SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3, value ->> 4, value ->> 5, value ->> 6, value ->> 7,
-        value ->> 8, unhex(value ->> 9), unhex(substr(value ->> 10, 1, 12)), unhex(substr(value ->> 10, 13)), value ->> 11
+        value ->> 8, unhex(value ->> 9), unhex(substr(value ->> 10, 1, 12)), unhex(substr(value ->> 10, 13)), value ->> 11,
+        value ->> 12
     FROM jsonb_each(?);";
 /// Takes the first new ID.
 const INSERT_KEYS: &str =
     "INSERT OR IGNORE INTO short_keys SELECT 0, short_key, id FROM blocks WHERE id >= CAST(? AS INTEGER);";
 const UPDATE_BLOCKS: &str = "UPDATE blocks SET size = j.value ->> 1, small = j.value ->> 2, place = j.value ->> 3,
         damaged = j.value ->> 4, checked_at = j.value ->> 5, holds = j.value ->> 6, released_at = j.value ->> 7,
-        removed = j.value ->> 8, checksum = unhex(j.value ->> 9), private = j.value ->> 11
+        removed = j.value ->> 8, checksum = unhex(j.value ->> 9), private = j.value ->> 11, was_public = j.value ->> 12
     FROM jsonb_each(?) j WHERE blocks.id = j.value ->> 0;";
 const WRITE_NODES: &str = "INSERT OR REPLACE INTO nodes SELECT value ->> 0, value ->> 1, value ->> 2, value ->> 3,
     value ->> 4, value ->> 5, value ->> 6, value ->> 7, value ->> 8, value ->> 9 FROM jsonb_each(?);";
@@ -333,6 +334,7 @@ impl Writing {
                 is_removed,
                 checksum,
                 is_private,
+                was_public,
             } = now;
             let checksum = checksum.map(hex::encode);
             rows.push((
@@ -348,6 +350,7 @@ impl Writing {
                 checksum,
                 key,
                 is_private,
+                was_public,
             ));
         }
         let mut changed_nodes = Vec::new();
@@ -438,8 +441,8 @@ fn count(differences: &mut [i64; 5], before: &BlockRow, after: &BlockRow) {
     }
 }
 
-fn decode_block(columns: [Option<i64>; 10], checksum: &str) -> Option<(i64, BlockRow)> {
-    let [id, size, small, place, damaged, checked_at, holds, released_at, removed, private] = columns;
+fn decode_block(columns: [Option<i64>; 11], checksum: &str) -> Option<(i64, BlockRow)> {
+    let [id, size, small, place, damaged, checked_at, holds, released_at, removed, private, was_public] = columns;
     let row = BlockRow {
         size: size.map(u64::try_from).transpose().ok()?,
         small,
@@ -454,6 +457,7 @@ fn decode_block(columns: [Option<i64>; 10], checksum: &str) -> Option<(i64, Bloc
         released_at: released_at?,
         is_removed: removed? != 0,
         is_private: private? != 0,
+        was_public: was_public? != 0,
         // A value of another length is damage, and counts as none.
         checksum: hex::FromHex::from_hex(checksum).ok(),
     };

@@ -70,14 +70,17 @@ impl Store {
     }
 
     /// Whether a block is left from a private pin or upload that has ended. That of a failed upload has no time. If a
-    /// new upload holds the block, the garbage that links to it still tells.
+    /// new upload holds the block, the garbage that links to it still tells. A direct pin may have published only the block,
+    /// so its children count too.
     pub async fn has_removed_private(&self, cid: &Cid) -> Result<bool> {
         let query = concat!(
             "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
             block_id!("j.value"),
             " CROSS JOIN blocks g NOT INDEXED ON g.id IN (SELECT b.id UNION ALL SELECT parent / 8 FROM links INDEXED BY parents
                 WHERE child BETWEEN b.id * 8 AND b.id * 8 + 7 AND parent > 0 LIMIT 1000)
-            WHERE b.private AND g.private AND g.holds = 0 AND g.size IS NOT NULL AND g.released_at > ?)"
+            WHERE g.private AND NOT g.was_public AND g.holds = 0 AND g.size IS NOT NULL AND g.released_at > ?
+                AND (b.private OR EXISTS (SELECT 1 FROM links CROSS JOIN blocks c ON c.id = child / 8
+                    WHERE parent BETWEEN b.id * 8 AND b.id * 8 + 7 AND c.private)))"
         );
         let query = sqlx::query_scalar(query).bind(key_list([Key::of(cid)])).bind(RESCUED_AT);
         self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
@@ -155,7 +158,7 @@ impl Store {
         let hold = self.open_hold();
         self.hold(&hold, roots).await?;
         self.set_privacy(waiting, Privacy::Private).await?;
-        self.end_holds(&[hold.id()], Release::Unwanted).await
+        self.end_holds(&[hold.id()], Release::Hidden).await
     }
 
     /// Makes the blocks public that an open hold has now.

@@ -111,3 +111,37 @@ async fn only_entries_that_something_else_has_are_suspects() {
     store.settle().await.unwrap();
     assert_eq!(store.suspects(&cids[0], &cids[1..]).await.unwrap(), [cids[2]]);
 }
+
+#[tokio::test]
+async fn a_failed_upload_does_not_turn_removed_public_content_into_removed_private_content() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = tree(0, 3);
+    pin(&store, &blocks).await;
+    store.pin_removed(blocks[0].cid()).await.unwrap();
+    store.settle().await.unwrap();
+
+    let hold = store.open_hold();
+    put(&store, &blocks, &hold).await;
+    store.settle().await.unwrap();
+    drop(hold);
+    store.release_dropped().await.unwrap();
+    assert_eq!(count_public(&store, &blocks).await, 0);
+    for block in &blocks {
+        assert!(!store.has_removed_private(block.cid()).await.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn hidden_garbage_counts_as_removed_private_content() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = tree(0, 3);
+    pin(&store, &blocks).await;
+    store.pin_removed(blocks[0].cid()).await.unwrap();
+    store.hide(&[*blocks[0].cid()]).await.unwrap();
+    store.settle().await.unwrap();
+    for block in &blocks {
+        assert!(store.has_removed_private(block.cid()).await.unwrap());
+    }
+}
