@@ -1,5 +1,7 @@
 //! Finds out which CIDs must not leave the cluster.
 
+use std::collections::HashSet;
+
 use pinfold_common::Code;
 use pinfold_common::Result;
 use pinfold_common::content_address::other_version;
@@ -36,6 +38,15 @@ pub async fn removals(cluster: &Cluster, cid: Vec<u8>, user: Option<&str>) -> Re
     let request =
         RemovalsCall { selection: Some(Selection::Cid(cid)), user: user.map(str::to_owned), ..RemovalsCall::default() };
     Ok(call("list the removed pins", READ_DEADLINE, cluster.pins().removals(request)).await?.removals)
+}
+
+/// The CIDs of a user's removed requests. `None` if there are too many for one reply.
+pub async fn removed_cids(cluster: &Cluster, user: &str) -> Result<Option<HashSet<Vec<u8>>>> {
+    let request =
+        RemovalsCall { selection: Some(Selection::Before(0)), user: Some(user.to_owned()), ..RemovalsCall::default() };
+    let reply = call("list the removed pins", READ_DEADLINE, cluster.pins().removals(request)).await?;
+    let pins = reply.removals.into_iter().filter_map(|removal| removal.pin);
+    Ok((reply.next == 0).then(|| pins.map(|pin| pin.cid).collect()))
 }
 
 /// Makes the removed versions of names private that have become private since.

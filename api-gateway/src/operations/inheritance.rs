@@ -183,13 +183,16 @@ impl Operations {
         Ok(self.privacy_at_removal(requester, cid).await? == Some(Privacy::Private))
     }
 
-    /// The privacy of the user's last removed request for this content.
+    /// The privacy of the user's last removed request for this content. A public one for only its root does not count.
     async fn privacy_at_removal(&self, requester: Option<&Requester>, cid: &Cid) -> Result<Option<Privacy>> {
         let mut own = Vec::new();
         for cid in [*cid].into_iter().chain(other_version(cid)) {
             own.extend(removals(&self.cluster, cid.to_bytes(), Some(user_of(requester))).await?);
         }
         cover_versions(&self.cluster, &mut own).await?;
+        own.retain(|removal| {
+            removal.pin.as_ref().is_none_or(|pin| privacy::is_private(pin) || !is_direct(pin.max_depth))
+        });
         let last = own.into_iter().max_by_key(|removal| removal.index);
         Ok(last.and_then(|removal| removal.pin).map(|pin| Privacy::of(privacy::is_private(&pin))))
     }
@@ -221,7 +224,7 @@ impl Operations {
             return Ok(false);
         }
         let all = keepers(&self.cluster, call).await;
-        // The garbage of a public pin also becomes private, with the next upload that has it.
+        // A removed private folder may have had content that the user has published.
         if all.exist() || (all.was_private && self.privacy_at_removal(requester, cid).await? != Some(Privacy::Public)) {
             return Ok(true);
         }

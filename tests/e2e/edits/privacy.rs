@@ -26,6 +26,13 @@ async fn add(cluster: &TestCluster, arguments: &[&str]) -> String {
     cluster.ctl_prints(0, &[&["add", "-Q"], arguments].concat()).await.trim().to_owned()
 }
 
+async fn has_keepers(cluster: &TestCluster, cid: &str) -> bool {
+    let mut holdings = HoldingsClient::new(internal_channel(cluster.peer(0), ServiceKind::Connector));
+    let call = KeepersCall { cid: cid.parse::<cid::Cid>().unwrap().to_bytes(), ..KeepersCall::default() };
+    let reply = holdings.keepers(call).await.unwrap().into_inner();
+    !reply.pins.is_empty() || !reply.uploads.is_empty()
+}
+
 async fn assert_refused(cluster: &TestCluster, arguments: &[&str], secret: &str) {
     let said = refusal(cluster, &[&["files", "put"], arguments, &["site/"]].concat()).await;
     assert!(said.contains(&format!("{secret} is private")), "{said}");
@@ -62,13 +69,8 @@ async fn the_files_of_a_removed_private_pin_stay_private_and_those_of_a_refused_
     let harmless = write(local.path(), "harmless", "harmless");
     assert_refused(&cluster, &[&file], &secret).await;
     assert_refused(&cluster, &[&file, &harmless], &secret).await;
-    let cid = add(&cluster, &["--only-hash", &harmless]).await.parse::<cid::Cid>().unwrap().to_bytes();
-    let holdings = HoldingsClient::new(internal_channel(cluster.peer(0), ServiceKind::Connector));
-    eventually("the refused upload has ended", async || {
-        let call = KeepersCall { cid: cid.clone(), ..KeepersCall::default() };
-        holdings.clone().keepers(call).await.unwrap().into_inner().uploads.is_empty()
-    })
-    .await;
+    let cid = add(&cluster, &["--only-hash", &harmless]).await;
+    eventually("the refused upload has ended", async || !has_keepers(&cluster, &cid).await).await;
     assert_eq!(status_for_strangers(&cluster, &add(&cluster, &[&harmless]).await).await, 200);
     assert_refused(&cluster, &[&file], &secret).await;
 }
@@ -98,6 +100,41 @@ async fn a_removed_public_pin_is_public_when_it_is_added_again() {
         cluster.settle().await;
     }
     assert_eq!(status_for_strangers(&cluster, &add(&cluster, &[&file]).await).await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purged_private_pin_is_recognized_within_a_folder() {
+    let (cluster, local) = with_site().await;
+    let secret = add(&cluster, &["--private", &write(local.path(), "papers/tax", "secret")]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--purge", &secret]).await;
+    eventually("the purge", async || !super::pruning::is_stored(&cluster, &secret).await).await;
+    assert_refused(&cluster, &["-r", local.path().join("papers").to_str().unwrap()], &secret).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_direct_public_pin_is_no_consent_for_a_file_of_a_removed_private_folder() {
+    let (cluster, local) = with_site().await;
+    let film = add(&cluster, &["--only-hash", &write(local.path(), "films/film", content::bytes(1, 600_000))]).await;
+    let films = add(&cluster, &["--private", "-r", local.path().join("films").to_str().unwrap()]).await;
+    cluster.ctl_prints(0, &["pin", "add", "--public", "--wait", "--mode=direct", &film]).await;
+    for removed in [&films, &film] {
+        cluster.ctl_prints(0, &["pin", "rm", removed]).await;
+        cluster.settle().await;
+        let said = refusal(&cluster, &["files", "cp", &film, "site/film"]).await;
+        assert!(said.contains("is private"), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_files_of_a_removed_public_name_do_not_count_as_private() {
+    let (cluster, local) = with_site().await;
+    add(&cluster, &["--private", &write(local.path(), "unrelated", "secret")]).await;
+    cluster.ctl_prints(0, &["files", "put", &write(local.path(), "news", "news"), "site/"]).await;
+    let page = write(local.path(), "page", "hello");
+    let cid = add(&cluster, &["--only-hash", &page]).await;
+    cluster.ctl_prints(0, &["name", "rm", "--force", "site"]).await;
+    eventually("nothing keeps the page", async || !has_keepers(&cluster, &cid).await).await;
+    assert_eq!(status_for_strangers(&cluster, &add(&cluster, &[&page]).await).await, 200);
 }
 
 /// Like any `add`, it publishes all of a new folder, so a refusal would come too late.

@@ -5,7 +5,7 @@ use pinfold_tests::cluster::TestCluster;
 
 use super::{cid_of, status_for_strangers, write};
 
-async fn is_stored(cluster: &TestCluster, cid: &str) -> bool {
+pub async fn is_stored(cluster: &TestCluster, cid: &str) -> bool {
     cluster.run_ctl(0, &["cat", cid]).await.0 == 0
 }
 

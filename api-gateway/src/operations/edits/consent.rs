@@ -6,7 +6,7 @@ use std::future::ready;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use ipfs_unixfs::content::{EntryKind, describe, list, load};
 use ipfs_unixfs::{Link, Verified};
-use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::content_address::other_version;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::connector::SuspectsCall;
 use pinfold_proto::types::Name;
@@ -14,6 +14,7 @@ use pinfold_proto::types::Name;
 use super::Edit;
 use crate::auth::User;
 use crate::cluster::fanout::suspects;
+use crate::cluster::private_cids::removed_cids;
 use crate::operations::Operations;
 
 /// Maximum number of the entries below a linked folder that are checked.
@@ -26,12 +27,8 @@ impl Operations {
         if edit.is_public || name.private || !self.has_had_private() {
             return Ok(());
         }
-        let mut cids = vec![cid];
-        let entries = if edit.follows_add { BTreeSet::new() } else { self.first_entries(cid).await };
-        if !entries.is_empty() {
-            let call = SuspectsCall { root: cid.to_bytes(), entries: entries.iter().map(Cid::to_bytes).collect() };
-            cids.extend(suspects(&self.cluster, &call).await.iter().filter_map(|cid| cid_from_bytes(cid).ok()));
-        }
+        let mut cids = if edit.follows_add { Vec::new() } else { self.suspect_entries(user, cid).await? };
+        cids.push(cid);
         let requester = user.requester();
         let requester = requester.as_ref();
         let check = |cid: Cid| async move {
@@ -45,6 +42,22 @@ impl Operations {
             )))
         };
         stream::iter(cids).map(check).buffer_unordered(PARALLEL_CHECKS).boxed().try_collect().await
+    }
+
+    /// The entries below `root` that a peer or a removal of the user gives a reason to check.
+    async fn suspect_entries(&self, user: &User, root: Cid) -> Result<Vec<Cid>> {
+        let entries = self.first_entries(root).await;
+        if entries.is_empty() {
+            return Ok(Vec::new());
+        }
+        let call = SuspectsCall { root: root.to_bytes(), entries: entries.iter().map(Cid::to_bytes).collect() };
+        let stored = suspects(&self.cluster, &call).await;
+        let removed = removed_cids(&self.cluster, user.name()).await?;
+        let was_removed = |cid: Cid| removed.as_ref().is_none_or(|removed| removed.contains(&cid.to_bytes()));
+        let is_suspect = |cid: &Cid| {
+            stored.contains(&cid.to_bytes()) || was_removed(*cid) || other_version(cid).is_some_and(was_removed)
+        };
+        Ok(entries.into_iter().filter(is_suspect).collect())
     }
 
     /// Goes through a folder level by level, as far as the peers have it.
