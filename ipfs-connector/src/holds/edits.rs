@@ -188,10 +188,9 @@ impl Holds {
         for trace in traces_of(&over, &known, self.table.now()) {
             node.store().save_hold(trace, &[], Privacy::Private, None).await?;
         }
-        // What was hidden only as a precaution must not look like removed private content.
         let (hidden, others): (Vec<u64>, Vec<u64>) =
             over.iter().map(|hold| hold.id).partition(|id| of_removed_public.contains(id));
-        self.table.end(&hidden, Release::Unwanted).await?;
+        self.table.end(&hidden, Release::UnpinnedInPublic).await?;
         self.table.end(&others, Release::Unpinned).await
     }
 

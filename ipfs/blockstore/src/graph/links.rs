@@ -176,7 +176,7 @@ impl Writing {
         let time = match why {
             Release::Unwanted | Release::Hidden => None,
             Release::Purged => Some(PURGED_AT),
-            Release::Expired | Release::Unpinned => Some(clock.stamp(self).await?),
+            Release::Expired | Release::Unpinned | Release::UnpinnedInPublic => Some(clock.stamp(self).await?),
         };
         let mark = |block: &mut BlockRow, _, privacy: Privacy| {
             if let Some(time) = time {
@@ -195,7 +195,7 @@ impl Writing {
         let mark = |block: &mut BlockRow, refs: i64, privacy: Privacy| {
             if refs <= 0 {
                 if why != Release::Unwanted {
-                    block.was_public = is_wanted && !privacy.is_private();
+                    block.was_public = why == Release::UnpinnedInPublic || (is_wanted && !privacy.is_private());
                 }
                 block.released_at = time.filter(|_| block.released_at >= 0).unwrap_or(block.released_at);
                 block.is_removed |= why != Release::Expired;

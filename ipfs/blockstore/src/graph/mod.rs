@@ -93,6 +93,8 @@ pub enum Release {
     Expired,
     /// The same, but strangers do not get them.
     Unpinned,
+    /// The same for a hold of public content that has been made private only as a precaution.
+    UnpinnedInPublic,
     Purged,
 }
 

@@ -145,3 +145,18 @@ async fn hidden_garbage_counts_as_removed_private_content() {
         assert!(store.has_removed_private(block.cid()).await.unwrap());
     }
 }
+
+#[tokio::test]
+async fn a_hold_that_was_hidden_as_a_precaution_keeps_its_retention_and_counts_as_public() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(&folder).await;
+    let blocks = tree(0, 3);
+    let hold = upload(&store, &blocks, Stage::Waiting).await;
+    store.set_privacy(&[hold], Privacy::Private).await.unwrap();
+    store.settle().await.unwrap();
+    store.end_holds(&[hold], Release::UnpinnedInPublic).await.unwrap();
+
+    assert_eq!(count_public(&store, &blocks).await, 0);
+    assert!(!store.has_removed_private(blocks[1].cid()).await.unwrap());
+    assert_eq!(collect(&store, Cutoff::Age(3600)).await, 0);
+}
