@@ -1,11 +1,10 @@
 //! Keeps an edit from making private content public by omission. Content is recognized by its CID.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::future::ready;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use ipfs_unixfs::content::{EntryKind, describe, list, load};
-use ipfs_unixfs::{Link, Verified};
+use ipfs_unixfs::content::{BlockSource, EntryKind, ReadError, describe, list, load};
+use ipfs_unixfs::{EntityKind, Link, Verified};
 use pinfold_common::content_address::other_version;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::connector::SuspectsCall;
@@ -21,13 +20,26 @@ use crate::operations::Operations;
 const MAX_CHECKED_ENTRIES: usize = 1000;
 const PARALLEL_CHECKS: usize = 8;
 
+/// How much of the content could be looked at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Seen {
+    All,
+    /// A folder block could not be read.
+    Part,
+}
+
 impl Operations {
     /// Fails if linking `cid` would publish private content, and the edit does not ask for that.
-    pub(super) async fn check_consent(&self, user: &User, name: &Name, edit: &Edit, cid: Cid) -> Result<()> {
+    pub(super) async fn check_consent(&self, user: &User, name: &Name, edit: &Edit, cid: Cid) -> Result<Seen> {
         if edit.is_public || name.private || !self.has_had_private() {
-            return Ok(());
+            return Ok(Seen::All);
         }
-        let mut cids = if edit.follows_add { Vec::new() } else { self.suspect_entries(user, cid).await? };
+        let (entries, seen) = if edit.follows_add {
+            (BTreeSet::new(), Seen::All)
+        } else {
+            first_entries(&self.stored_blocks(), cid).await
+        };
+        let mut cids = self.suspect_entries(user, cid, entries).await?;
         cids.push(cid);
         let requester = user.requester();
         let requester = requester.as_ref();
@@ -41,12 +53,12 @@ impl Operations {
                  to `ctl files cp` or `put`"
             )))
         };
-        stream::iter(cids).map(check).buffer_unordered(PARALLEL_CHECKS).boxed().try_collect().await
+        stream::iter(cids).map(check).buffer_unordered(PARALLEL_CHECKS).boxed().try_collect::<()>().await?;
+        Ok(seen)
     }
 
     /// The entries below `root` that a peer or a removal of the user gives a reason to check.
-    async fn suspect_entries(&self, user: &User, root: Cid) -> Result<Vec<Cid>> {
-        let entries = self.first_entries(root).await;
+    async fn suspect_entries(&self, user: &User, root: Cid, entries: BTreeSet<Cid>) -> Result<Vec<Cid>> {
         if entries.is_empty() {
             return Ok(Vec::new());
         }
@@ -59,28 +71,58 @@ impl Operations {
         };
         Ok(entries.into_iter().filter(is_suspect).collect())
     }
+}
 
-    /// Goes through a folder level by level, as far as the peers have it.
-    async fn first_entries(&self, root: Cid) -> BTreeSet<Cid> {
-        let blocks = self.stored_blocks();
-        let mut found = BTreeSet::new();
-        let mut unopened = VecDeque::from([root]);
-        let mut room = MAX_CHECKED_ENTRIES;
-        while room > 0
-            && let Some(cid) = unopened.pop_front()
-        {
-            let Ok(entity) = load(&blocks, &cid).await else { continue };
-            let links = list(blocks.clone(), entity.kind).take(room).filter_map(|link| ready(link.ok()));
-            let mut links: Vec<Link> = links.collect().await;
-            room -= links.len();
-            links.retain(|link| found.insert(link.cid));
-            match describe(&blocks, &links).await {
-                Ok(entries) => {
-                    unopened.extend(entries.iter().filter(|one| one.kind == EntryKind::Folder).map(|one| one.cid));
-                }
-                Err(_) => unopened.extend(links.iter().map(|link| link.cid)),
+/// Goes through a folder level by level, as far as it can be read.
+async fn first_entries(blocks: &impl BlockSource, root: Cid) -> (BTreeSet<Cid>, Seen) {
+    let (mut found, mut seen) = (BTreeSet::new(), Seen::All);
+    let mut unopened = VecDeque::from([root]);
+    let mut room = MAX_CHECKED_ENTRIES;
+    while room > 0
+        && let Some(cid) = unopened.pop_front()
+    {
+        let Ok(mut links) = entries_of(blocks, &cid, room).await else {
+            seen = Seen::Part;
+            continue;
+        };
+        room -= links.len();
+        links.retain(|link| found.insert(link.cid));
+        match describe(blocks, &links).await {
+            Ok(entries) => {
+                unopened.extend(entries.iter().filter(|one| one.kind == EntryKind::Folder).map(|one| one.cid));
             }
+            Err(_) => unopened.extend(links.iter().map(|link| link.cid)),
         }
-        found
+    }
+    (found, seen)
+}
+
+/// Only folders have entries.
+async fn entries_of(blocks: &impl BlockSource, cid: &Cid, limit: usize) -> Result<Vec<Link>, ReadError> {
+    match load(blocks, cid).await?.kind {
+        folder @ (EntityKind::Directory(_) | EntityKind::Shard(_)) => {
+            list(blocks.clone(), folder).take(limit).try_collect().await
+        }
+        EntityKind::File(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => Ok(Vec::new()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Clone)]
+    struct Silent;
+
+    impl BlockSource for Silent {
+        async fn blocks(&self, _: Vec<Cid>) -> Result<Vec<Verified>> {
+            Err(Error::unavailable("no answer"))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_folder_that_cannot_be_read_does_not_count_as_checked() {
+        let root = "QmQM4PdHpaetHhQW1GVBcEgxC7fi9dK8wZaisDVz5x8W3F".parse().unwrap();
+        assert_eq!(first_entries(&Silent, root).await, (BTreeSet::new(), Seen::Part));
     }
 }

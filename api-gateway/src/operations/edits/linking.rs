@@ -17,6 +17,7 @@ use pinfold_proto::types::{Name, Reservation};
 use tokio_util::sync::CancellationToken;
 
 use super::Edit;
+use super::consent::Seen;
 use crate::auth::User;
 use crate::cluster::WRITE_DEADLINE;
 use crate::operations::Operations;
@@ -36,10 +37,7 @@ impl Operations {
         }
         let name = self.rehearse_edit(user, &edit.name).await?;
         let destinations = Destinations::of(&self.uploads, &self.cluster, &name).await?;
-        let link_one = async |cid: Cid| {
-            self.check_consent(user, &name, edit, cid).await?;
-            self.link_one(user, &name, &destinations, cid, abandoned).await
-        };
+        let link_one = async |cid: Cid| self.link_one(user, &name, edit, &destinations, cid, abandoned).await;
         // A fetch that is dropped would leave its pin, so all of them run to their end.
         let linking = stream::iter(cids).map(link_one).buffer_unordered(PARALLEL_LINKS);
         let linking = linking.inspect_err(|_| abandoned.cancel()).boxed();
@@ -58,6 +56,7 @@ impl Operations {
         &self,
         user: &User,
         name: &Name,
+        edit: &Edit,
         destinations: &Destinations,
         cid: Cid,
         abandoned: &CancellationToken,
@@ -68,9 +67,16 @@ impl Operations {
         if abandoned.is_cancelled() {
             return Err(given_up());
         }
+        let seen = self.check_consent(user, name, edit, cid).await?;
         let held = match self.hold_linked(name, destinations, cid).await {
             Err(error) if matches!(error.code, Code::NotFound | Code::Unavailable) => {
                 self.fetch(user, name, destinations, cid, abandoned).await?
+            }
+            // The peers had it after all.
+            Ok(_) if seen == Seen::Part && self.check_consent(user, name, edit, cid).await? == Seen::Part => {
+                return Err(Error::unavailable(format!(
+                    "nothing was changed, because {cid} cannot be checked for private files; try again, or say --public"
+                )));
             }
             held => held?,
         };
