@@ -129,6 +129,8 @@ async fn an_interrupted_or_outdated_put_changes_nothing() {
     dav.expect(412, "LOCK notes/b", &[("If-Match", first)], b"<lockinfo xmlns='DAV:'><owner/></lockinfo>").await;
     dav.expect(412, "PROPPATCH notes/a", &[("If-Match", first)], b"<propertyupdate xmlns='DAV:'/>").await;
     dav.expect(412, "PUT notes/a", &[("If-Match", "")], b"third").await;
+    dav.expect(412, "PROPFIND notes/a", &[("If", &outdated)], b"").await;
+    dav.expect(412, "UNLOCK notes/a", &[("If", &outdated), ("Lock-Token", "<opaquelocktoken:1>")], b"").await;
     dav.expect(412, "GET notes/a", &[("If", &outdated)], b"").await;
     dav.expect(400, "PUT notes/a", &[("X-Expected-Entity-Length", "9")], b"third").await;
     let address = &cluster.peer(0).api;

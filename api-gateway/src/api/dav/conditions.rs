@@ -77,6 +77,15 @@ impl Call<'_> {
         Ok(Vec::from_iter(depends_on_content.then_some(Change::Expect { path, cid })))
     }
 
+    /// For requests that change nothing, and do not look at their path otherwise.
+    pub(super) async fn check_conditions(&self) -> Result<()> {
+        let has_conditions = ["if", "if-match"].iter().any(|name| self.head.headers.contains_key(*name));
+        if has_conditions && !self.place.name.is_empty() {
+            self.conditions(&self.resource().await?)?;
+        }
+        Ok(())
+    }
+
     /// Only `If` can say something about the destination of a copy or move.
     pub(super) fn conditions_of_destination(
         &self,

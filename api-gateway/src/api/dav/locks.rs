@@ -68,8 +68,9 @@ impl Call<'_> {
         Ok(answer)
     }
 
-    pub(super) fn unlock(&self) -> Result<Answer> {
+    pub(super) async fn unlock(&self) -> Result<Answer> {
         self.header("lock-token").ok_or_else(|| Failure::invalid("UNLOCK needs the header Lock-Token"))?;
+        self.check_conditions().await?;
         Ok(respond::empty(StatusCode::NO_CONTENT))
     }
 }

@@ -123,7 +123,7 @@ impl Dav {
             "COPY" => call.transfer(changes::Source::Stays).await,
             "MOVE" => call.transfer(changes::Source::Goes).await,
             "LOCK" => call.lock(body).await,
-            "UNLOCK" => call.unlock(),
+            "UNLOCK" => call.unlock().await,
             _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, format!("WebDAV has only the methods {METHODS}"))),
         }
     }

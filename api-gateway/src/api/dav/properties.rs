@@ -109,6 +109,7 @@ type Entries = BoxStream<'static, pinfold_common::Result<Properties>>;
 impl Call<'_> {
     pub(super) async fn find_properties(&self, body: &mut BodyDataStream) -> Result<Answer> {
         let wanted = wanted(xml::read(body, "propfind").await?);
+        self.check_conditions().await?;
         let (own, entries) = if self.place.name.is_empty() { self.names().await? } else { self.files().await? };
         let entries = match self.header("depth") {
             Some("0") => stream::empty().boxed(),
