@@ -13,12 +13,12 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use pinfold_proto::WIRE_VERSION;
 use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use crate::http_client::crypto_provider;
 use crate::ids::peer_id_base36;
 use crate::security::identity::Identity;
 use crate::security::secret::{SecretFiles, Secrets, Version};
@@ -294,19 +294,15 @@ pub(crate) fn peer_of_certificate(certificate: &CertificateDer<'_>) -> Result<Pe
     Ok(public.to_peer_id())
 }
 
-fn provider() -> Arc<CryptoProvider> {
-    crate::http_client::crypto_provider()
-}
-
 fn server_config(
     roots: Arc<RootCertStore>,
     leaf: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ServerConfig>> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, crypto_provider())
         .build()
         .map_err(|error| tls_error("configure the verification of clients", error))?;
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| tls_error("configure TLS 1.3", error))?
         .with_client_cert_verifier(verifier)
@@ -323,7 +319,7 @@ fn client_config(
     leaf: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ClientConfig>> {
-    let mut config = ClientConfig::builder_with_provider(provider())
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| tls_error("configure TLS 1.3", error))?
         .with_root_certificates(roots)
