@@ -1,5 +1,6 @@
 //! Protobuf messages and gRPC services of Pinfold, generated from the `.proto` files in this crate. Two tables say who
-//! may call each service and method.
+//! may call each service and method. [`labels`], [`phrases`] and [`status`] have what servers and clients must agree on
+//! beyond the messages.
 
 /// Version of the protocol between services and peers, as `major.minor`. Peers with different major numbers refuse each
 /// other.
@@ -7,6 +8,9 @@
 /// Increase the minor number in a release that adds log commands, or adds fields to existing ones.
 /// `consensus-svc/src/pinset/versions.rs` lists the minor number that each command needs.
 pub const WIRE_VERSION: &str = "1.7";
+
+/// Maximum size of a gRPC message.
+pub const MAX_MESSAGE_BYTES: usize = 8 * 1024 * 1024;
 
 /// Who may call a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +49,9 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 mod convert;
 pub mod ids;
+pub mod labels;
+pub mod phrases;
+pub mod status;
 
 mod generated {
     #![allow(clippy::all, clippy::pedantic)]

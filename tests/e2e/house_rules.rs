@@ -1,5 +1,7 @@
 //! Checks the architecture rules by reading the manifests and the source code.
 
+use std::collections::BTreeSet;
+
 use pinfold_tests::modules::Modules;
 use pinfold_tests::sources::{code, module_docs, root, rust_files};
 
@@ -106,7 +108,7 @@ fn crates_depend_in_one_direction() {
         ("components/http", vec!["common"]),
         ("components/doctor", vec!["proto", "common"]),
         ("components/backup", vec!["lib/sqlite", "ipfs/unixfs", "proto", "common"]),
-        ("components/client", vec!["ipfs/unixfs", "proto", "common"]),
+        ("components/client", vec!["lib/base", "ipfs/unixfs", "proto"]),
         ("components/transfer", vec!["ipfs/unixfs", "proto", "common"]),
         ("consensus-svc", with(&["ipfs/ipns"])),
         ("monitor-svc", with(&[])),
@@ -141,6 +143,36 @@ fn crates_depend_in_one_direction() {
         for (used, _) in rules.iter().filter(|(used, _)| names.contains(&name_of(used))) {
             assert!(allowed.contains(used), "{folder} depends on {used}");
         }
+    }
+}
+
+/// The packages that `package` needs, directly or not, with every feature that any crate of the workspace turns on.
+fn locked_dependencies(package: &str) -> BTreeSet<String> {
+    let lock = std::fs::read_to_string(root().join("Cargo.lock")).unwrap();
+    let mut found = BTreeSet::new();
+    let mut pending = vec![package];
+    while let Some(name) = pending.pop() {
+        let head = format!("name = \"{name}\"\n");
+        for entry in lock.split("[[package]]\n").filter(|entry| entry.starts_with(&head)) {
+            for line in entry.lines().filter_map(|line| line.strip_prefix(" \"")) {
+                let dependency = line.split([' ', '"']).next().unwrap();
+                if found.insert(dependency.to_owned()) {
+                    pending.push(dependency);
+                }
+            }
+        }
+    }
+    found
+}
+
+/// Programs of other people compile everything that the client depends on.
+#[test]
+fn the_client_does_not_depend_on_the_libraries_of_the_services() {
+    let client = locked_dependencies("pinfold-client");
+    let gateway = locked_dependencies("api-gateway");
+    for library in ["pinfold-common", "clap", "opentelemetry", "sqlx"] {
+        assert!(gateway.contains(library), "the gateway does not use {library} either; update this list");
+        assert!(!client.contains(library), "see `cargo tree -p pinfold-client -i {library}`");
     }
 }
 

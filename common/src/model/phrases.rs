@@ -1,37 +1,12 @@
 //! Describes numbers, times and statuses in the words that the command lines and the web page show to people.
 
-use std::fmt::Display;
-
-use pinfold_proto::api;
+pub use pinfold_proto::phrases::{HTTP2_FOR_PROXIES, ON_ITS_WAY, OUT_OF_REACH};
+pub use pinfold_proto::status::needs_approval;
 use pinfold_proto::types;
-use pinfold_proto::types::Reason;
 
 use crate::model::pin::known_size;
-use crate::model::status::TrackerStatus;
-use crate::size::number_text;
+pub use crate::size::count;
 use crate::size::size_text;
-
-/// How to let the usual reverse proxies pass gRPC.
-pub const HTTP2_FOR_PROXIES: &str = "use `grpc_pass grpc://127.0.0.1:9094;` in nginx, or the address \
-    `h2c://127.0.0.1:9094` in Caddy and Traefik";
-
-/// Part of the error for a block that is out of reach. It tells clients that the other blocks may be readable.
-pub const OUT_OF_REACH: &str = "not found, but some peers could not be asked";
-/// End of the error for a block whose pin is being fetched. It tells clients to ask again.
-pub const ON_ITS_WAY: &str = "is pinned and still on its way; try again";
-
-/// Formats a number with its noun, such as "1 copy" or "1,204 copies".
-pub fn count<N: Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
-    let text = number_text(&number);
-    if number == N::from(1) {
-        return format!("{text} {noun}");
-    }
-    match noun.strip_suffix('y') {
-        // "copies", but "keys".
-        Some(stem) if !stem.ends_with(['a', 'e', 'o', 'u']) => format!("{text} {stem}ies"),
-        Some(_) | None => format!("{text} {noun}s"),
-    }
-}
 
 /// Describes how many copies a pin has, according to its replication factors.
 pub fn copies(minimum: i32, maximum: i32) -> String {
@@ -60,25 +35,6 @@ pub fn relative_text(offset_ms: i64) -> String {
     let Some((unit, name)) = UNITS.into_iter().find(|(unit, _)| seconds >= *unit) else { return "now".to_owned() };
     let direction = if offset_ms < 0 { "ago" } else { "from now" };
     format!("{} {direction}", count(seconds / unit, name))
-}
-
-/// Whether the peer will unpin the content only after an operator's approval.
-pub fn needs_approval(peer: &api::PeerStatus) -> bool {
-    let is_unpin = match TrackerStatus::from_proto(peer.status) {
-        TrackerStatus::UnpinQueued | TrackerStatus::Remote | TrackerStatus::Sharded => true,
-        TrackerStatus::Undefined
-        | TrackerStatus::ClusterError
-        | TrackerStatus::PinError
-        | TrackerStatus::UnpinError
-        | TrackerStatus::Pinned
-        | TrackerStatus::Pinning
-        | TrackerStatus::Unpinning
-        | TrackerStatus::Unpinned
-        | TrackerStatus::PinQueued
-        | TrackerStatus::UnexpectedlyUnpinned => false,
-    };
-    // An unpin without a scheduled or failed attempt is waiting for approval.
-    is_unpin && !peer.error.is_empty() && peer.next_try.is_none() && peer.reason() == Reason::None
 }
 
 /// The size of a pin, or how much of it has arrived.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use pinfold_common::error::root_cause;
-use pinfold_common::machine::admin_socket;
-use pinfold_common::rpc::channel::MAX_MESSAGE_BYTES;
-use pinfold_common::server_address::{ServerAddress, Socket};
+use pinfold_base::admin_socket;
+use pinfold_base::error::root_cause;
+use pinfold_base::server_address::{ServerAddress, Socket};
+use pinfold_proto::MAX_MESSAGE_BYTES;
 use pinfold_proto::api;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};

@@ -1,9 +1,9 @@
 //! Changes single entries of the folder to which a name points.
 
-use pinfold_common::model::names::is_tree;
-use pinfold_common::{Cid, Code, Error};
+use pinfold_base::{Cid, Code, Error};
 use pinfold_proto::api::file_change::{Change, Destination, Expect, IfExists, Put, Remove, Transfer};
 use pinfold_proto::api::{AddOptions, EditRequest, FileChange, GetRequest, RootPinOptions};
+use pinfold_proto::labels::is_tree;
 use pinfold_proto::types::Name;
 
 use crate::{Client, Failure, Outcome};

@@ -1,7 +1,7 @@
 //! Why an operation has failed.
 
-use pinfold_common::error::root_cause;
-use pinfold_common::{Code, Error};
+use pinfold_base::error::root_cause;
+use pinfold_base::{Code, Error};
 
 /// Why an operation has failed. The text is for people, and says what to do.
 #[derive(Debug, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pinfold_common::{Cid, Code, Error};
+use pinfold_base::{Cid, Code, Error};
 use pinfold_proto::api::{CheckPrivacyRequest, PrivacyReport};
 
 use crate::{Client, Failure, Outcome};

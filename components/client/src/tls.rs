@@ -54,13 +54,13 @@ pub struct Connector(TlsConnector);
 
 impl Connector {
     pub fn new(trust: Trust) -> Result<Connector, String> {
-        let provider = pinfold_common::http_client::crypto_provider();
+        let provider = pinfold_base::http_client::crypto_provider();
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?;
         let listed = match trust {
             Trust::PublicAuthorities => {
-                let authorities = pinfold_common::http_client::authorities();
+                let authorities = pinfold_base::http_client::authorities();
                 return Ok(Connector::from(builder.with_root_certificates(authorities).with_no_client_auth()));
             }
             Trust::File(path) => Some(Listed::load(&path, provider.clone())?),
@@ -144,7 +144,7 @@ struct Listed {
 impl Listed {
     fn load(path: &Path, provider: Arc<CryptoProvider>) -> Result<Listed, String> {
         let unusable = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
-        let pem = pinfold_common::text::read_to_string(path).map_err(|error| unusable(&error))?;
+        let pem = pinfold_base::text::read_to_string(path).map_err(|error| unusable(&error))?;
         let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
             .collect::<Result<_, _>>()
             .map_err(|error| unusable(&error))?;

@@ -1,7 +1,8 @@
 //! Parsing and encoding of CIDs and peer IDs.
 
 pub use cid::Cid;
-pub use libp2p_identity::PeerId;
+// The type of `libp2p-identity`. This path needs none of the code for keys.
+pub use multiaddr::PeerId;
 
 use crate::{Error, Result};
 

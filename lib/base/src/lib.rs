@@ -2,8 +2,11 @@
 //! for background work. This crate knows nothing of the cluster or its configuration.
 
 pub mod address;
+pub mod admin_socket;
 pub mod backoff;
 pub mod byte_rate;
+#[cfg(feature = "grpc")]
+pub mod calls;
 pub mod cgroup;
 pub mod content_address;
 pub mod disk;
@@ -26,6 +29,7 @@ pub mod query;
 pub mod server_address;
 pub mod shutdown;
 pub mod size;
+#[cfg(feature = "server")]
 pub mod streamed;
 pub mod tasks;
 pub mod text;

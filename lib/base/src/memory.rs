@@ -170,6 +170,7 @@ impl Reservation {
         // Trigger the signals only now that the table is unlocked: a reader that ends may release its memory at once,
         // which locks the table again.
         for end in ended {
+            #[cfg(feature = "server")]
             metrics::counter!("pinfold_slow_readers_ended_total").increment(1);
             end.trigger();
         }

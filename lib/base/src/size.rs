@@ -34,6 +34,19 @@ pub fn number_text(number: impl Display) -> String {
     separated
 }
 
+/// Formats a number with its noun, such as "1 copy" or "1,204 copies".
+pub fn count<N: Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
+    let text = number_text(&number);
+    if number == N::from(1) {
+        return format!("{text} {noun}");
+    }
+    match noun.strip_suffix('y') {
+        // "copies", but "keys".
+        Some(stem) if !stem.ends_with(['a', 'e', 'o', 'u']) => format!("{text} {stem}ies"),
+        Some(_) | None => format!("{text} {noun}s"),
+    }
+}
+
 /// Parses a size such as `1024`, `10GB` or `1.5 GiB`. As in Kubo, `G` and `GB` are powers of 1000.
 pub fn parse_size(text: &str) -> Result<u64> {
     let bad = || Error::invalid(format!("invalid size {:?}; write it like 500MB, 1.5TB or 2GiB", shorten(text)));

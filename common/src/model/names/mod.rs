@@ -6,6 +6,8 @@ pub mod text;
 
 pub use follow::{NamesView, follow};
 use pinfold_proto::ids::CidBytes;
+pub use pinfold_proto::labels::{MAX_NAME_BYTES, is_tree};
+use pinfold_proto::labels::{TREE, is_label};
 use pinfold_proto::types::{ConfigureName, Name, NameVersion, PublishSettings, Requester};
 
 use crate::ids::{parse_peer_id, peer_id_base36, shorten};
@@ -14,27 +16,16 @@ pub use crate::model::pin_owner::{holding_name, payer};
 use crate::time::Timestamp;
 use crate::{Error, Result, content_address, domain};
 
-/// Maximum length of a name, which is that of a DNS label.
-pub const MAX_NAME_BYTES: usize = 63;
 /// The number of versions that a new name keeps.
 pub const DEFAULT_KEEP: u32 = 3;
 /// Minor wire version from which on peers know edits.
 pub const EDITS_VERSION: u32 = 7;
 /// A burst of edits ends after this time without one.
 const BURST_QUIET_SECONDS: u64 = 600;
-/// Begins the label of a tree, which therefore is no DNS label.
-const TREE: char = '_';
 const TREE_HASH_BYTES: usize = 8;
 const PREVIEW: &str = "preview-";
 const PREVIEW_HASH_BYTES: usize = 12;
 const MAX_FOLLOWED_BYTES: usize = 512;
-
-fn is_label(text: &str) -> bool {
-    (1..=MAX_NAME_BYTES).contains(&text.len())
-        && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-        && !text.starts_with('-')
-        && !text.ends_with('-')
-}
 
 pub fn check_name(name: &str) -> Result<()> {
     let why = match name {
@@ -54,10 +45,6 @@ pub fn tree_label(user: &str) -> String {
     }
     let hash = ring::digest::digest(&ring::digest::SHA256, user.as_bytes());
     format!("{TREE}{TREE}{}", hex::encode(&hash.as_ref()[..TREE_HASH_BYTES]))
-}
-
-pub fn is_tree(label: &str) -> bool {
-    label.strip_prefix(TREE).is_some_and(|user| user.is_empty() || is_label(user.strip_prefix(TREE).unwrap_or(user)))
 }
 
 /// Parses what a name is to follow: an IPNS key or a domain, alone or in any kind of address. Returns `/ipns/…`.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use ipfs_unixfs::content::{self, BlockSource, ReadError, Resolved};
 use ipfs_unixfs::{Entity, Verified};
-use pinfold_common::model::phrases::ON_ITS_WAY;
-use pinfold_common::rpc::channel::{call, explain_call};
-use pinfold_common::{Cid, Code, Error, Result};
+use pinfold_base::calls::{call, explain_call};
+use pinfold_base::{Cid, Code, Error, Result};
 use pinfold_proto::api;
+use pinfold_proto::phrases::ON_ITS_WAY;
 use tokio::sync::watch;
 
 use super::path::ContentPath;

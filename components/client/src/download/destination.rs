@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use ipfs_unixfs::content::{BlockSource, ReadError};
 use ipfs_unixfs::{Entity, EntityKind};
-use pinfold_common::Cid;
+use pinfold_base::Cid;
 
 use super::blocks::{ClusterBlocks, explain, resolve};
 use super::names::entry_name;

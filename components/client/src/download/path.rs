@@ -1,7 +1,7 @@
 //! Paths into content.
 
-use pinfold_common::content_address::Content;
-use pinfold_common::ids::{Cid, parse_cid};
+use pinfold_base::content_address::Content;
+use pinfold_base::ids::{Cid, parse_cid};
 
 /// A path to content: `<cid>` or `<cid>/a/b`, also with `/ipfs/` at the start or as a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]

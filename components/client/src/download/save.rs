@@ -14,8 +14,8 @@ use ipfs_unixfs::content::resolve;
 use ipfs_unixfs::content::{BlockSource, ReadError, list, load, read_file};
 use ipfs_unixfs::{Attributes, Child, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Shard, Verified, codec};
 use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_common::model::phrases::OUT_OF_REACH;
-use pinfold_common::{Cid, Code as ErrorCode, Error};
+use pinfold_base::{Cid, Code as ErrorCode, Error};
+use pinfold_proto::phrases::OUT_OF_REACH;
 use tokio::sync::Semaphore;
 
 use super::attributes::restore;

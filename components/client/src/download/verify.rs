@@ -9,7 +9,7 @@ use ipfs_unixfs::content::{BlockSource, ReadError, load};
 use ipfs_unixfs::{
     Attributes, CidFormat, EntityKind, FileBuilder, FileNode, HashFunction, Layout, MAX_BLOCK_BYTES, Verified, codec,
 };
-use pinfold_common::Cid;
+use pinfold_base::Cid;
 
 /// Returns the number of correct bytes at the start of `file`.
 pub async fn verified_bytes<S: BlockSource>(blocks: &S, root: &FileNode, file: &File) -> Result<u64, ReadError> {
@@ -81,7 +81,7 @@ mod tests {
     use std::io::Write as _;
     use std::sync::{Arc, Mutex};
 
-    use pinfold_common::{Error, Result};
+    use pinfold_base::{Error, Result};
 
     use super::*;
 

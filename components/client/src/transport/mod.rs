@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, SERVER, TE, VIA};
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
-use pinfold_common::{Code, Error};
+use pinfold_base::{Code, Error};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::Channel;

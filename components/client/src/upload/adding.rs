@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use pinfold_common::model::pin::Privacy;
-use pinfold_common::{Cid, ids};
+use pinfold_base::Privacy;
+use pinfold_base::{Cid, ids};
 use pinfold_proto::api;
 
 use super::as_files;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use pinfold_common::{Cid, Code, Error};
+use pinfold_base::{Cid, Code, Error};
 use pinfold_proto::api::upload_reply::Reply;
 use pinfold_proto::api::upload_request::Part;
 use pinfold_proto::{api, types};

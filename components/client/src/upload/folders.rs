@@ -8,8 +8,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use pinfold_common::model::phrases::count;
-use pinfold_common::text;
+use pinfold_base::size::count;
+use pinfold_base::text;
 
 use super::site_links::SiteLink;
 use crate::failure::{Failure, Outcome};

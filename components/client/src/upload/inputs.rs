@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use pinfold_common::error::root_cause;
-use pinfold_common::http_client;
-use pinfold_common::query::{Plus, unescape_bytes};
+use pinfold_base::error::root_cause;
+use pinfold_base::http_client;
+use pinfold_base::query::{Plus, unescape_bytes};
 use tokio::runtime::Handle;
 
 use super::folders::Walk;

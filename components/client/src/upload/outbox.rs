@@ -1,8 +1,8 @@
 //! Collects the blocks of an upload in batches, on the thread that builds them.
 
 use ipfs_unixfs::{Block, is_identity};
-use pinfold_common::Cid;
-use pinfold_common::key_set::KeySet;
+use pinfold_base::Cid;
+use pinfold_base::key_set::KeySet;
 use pinfold_proto::api;
 use tokio::sync::mpsc;
 

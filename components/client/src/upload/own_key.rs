@@ -4,7 +4,7 @@
 use std::fs::{File, TryLockError};
 use std::path::PathBuf;
 
-use pinfold_common::files::create_private_folder;
+use pinfold_base::files::create_private_folder;
 
 use super::unchanged::{CacheFile, Stamper};
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use ipfs_unixfs::{
     Attributes, Chunker, CidFormat, FormatOptions, Layout, LinkLimits, MAX_MODE, Mtime, Profile, StoredAttributes,
 };
-use pinfold_common::Result;
+use pinfold_base::Result;
 use pinfold_proto::api;
 
 #[derive(Clone, Copy, Debug)]

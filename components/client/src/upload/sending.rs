@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pinfold_common::backoff::Backoff;
-use pinfold_common::model::phrases::HTTP2_FOR_PROXIES;
-use pinfold_common::size::size_text;
-use pinfold_common::{Code, Error};
+use pinfold_base::backoff::Backoff;
+use pinfold_base::size::size_text;
+use pinfold_base::{Code, Error};
 use pinfold_proto::api;
+use pinfold_proto::phrases::HTTP2_FOR_PROXIES;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::{Attempt, Ended, Uploaded};

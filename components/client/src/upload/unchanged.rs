@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ipfs_unixfs::Node;
-use pinfold_common::Cid;
+use pinfold_base::Cid;
 use ring::digest::{Context, SHA256};
 use tempfile::NamedTempFile;
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
-use pinfold_common::Code;
+use pinfold_base::Code;
 use pinfold_proto::api::{self, UploadVersionRequest, VersionBlock};
 use pinfold_proto::types::{Name, PublishName};
 use tokio::sync::mpsc;

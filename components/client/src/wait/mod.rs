@@ -4,10 +4,9 @@ mod silence;
 
 use std::time::{Duration, Instant};
 
-use pinfold_common::Cid;
-use pinfold_common::model::phrases::needs_approval;
-use pinfold_common::model::status::{TrackerStatus, explanation};
+use pinfold_base::Cid;
 use pinfold_proto::api::{GetRequest, GlobalPinInfo, PeerStatus, StatusRequest};
+use pinfold_proto::status::{TrackerStatus, explanation, needs_approval};
 
 pub use self::silence::{Silences, silent_peers};
 use crate::connection::Client;

@@ -5,6 +5,7 @@
 //! else. [`read_file`] then streams a file or a part of it, [`list`] the entries of a directory, [`write_car`] a CAR
 //! file, and [`write_tar`] a TAR archive.
 
+#[cfg(feature = "archives")]
 mod archive;
 mod car;
 mod changes;
@@ -18,6 +19,7 @@ mod inventory;
 mod read_ahead;
 mod resolve;
 mod source;
+#[cfg(feature = "archives")]
 mod tar;
 #[cfg(test)]
 mod tests;
@@ -26,7 +28,9 @@ mod upcoming;
 mod visited;
 mod walk;
 
+#[cfg(feature = "archives")]
 pub use self::tar::write_tar;
+#[cfg(feature = "archives")]
 pub use archive::{Archive, DEFAULT_GZIP_LEVEL, write_archive};
 pub use car::{ByteRange, Scope, write_car, write_export};
 pub use changes::{Change, changes};
