@@ -10,6 +10,7 @@ pub mod bitswap;
 mod config;
 mod content;
 pub mod dht;
+mod dns;
 mod error;
 pub mod exchange;
 pub mod names;

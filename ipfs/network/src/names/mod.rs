@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::{Name as DnsName, RData};
 use http::StatusCode;
 use moka::sync::Cache;
@@ -19,6 +18,7 @@ use pinfold_base::{Cid, PeerId, domain};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
+use crate::dns::Dns;
 use crate::ipns::Record;
 
 pub use records::Records;
@@ -59,7 +59,7 @@ pub struct Names {
     /// The content of the domains and of the keys, in base36, that the owner of this node publishes.
     own: RwLock<BTreeMap<String, Own>>,
     records: Records,
-    dns: Option<TokioResolver>,
+    dns: Dns,
     cache: Option<Cache<PeerId, CachedAnswer>>,
     look_ups: Semaphore,
 }
@@ -96,12 +96,11 @@ pub struct Named {
 
 impl Names {
     pub fn new(sites: BTreeMap<String, String>, records: Records) -> Names {
-        let dns = TokioResolver::builder_tokio().and_then(|builder| builder.build());
         Names {
             sites,
             own: RwLock::default(),
             records,
-            dns: dns.inspect_err(|error| tracing::warn!(%error, "cannot read the DNS settings; DNSLink is off")).ok(),
+            dns: Dns::default(),
             cache: Some(Cache::builder().max_capacity(MAX_CACHED).time_to_live(MAX_TTL).build()),
             look_ups: Semaphore::new(PARALLEL_LOOK_UPS),
         }
@@ -233,15 +232,16 @@ impl Names {
         if !name.contains('.') {
             return Err(not_found("neither a key nor a domain"));
         }
-        let dns = self.dns.as_ref().ok_or_else(|| not_found("DNS is not available"))?;
+        // Caches would keep status 404, although the record may exist.
+        let failed = |why: String| Failure::new(StatusCode::BAD_GATEWAY, format!("resolve {name}: {why}"));
+        let dns = self.dns.resolver().map_err(failed)?;
         // The other parsers of the library refuse underscores within a label.
         let record = DnsName::from_ascii(format!("_dnslink.{name}."));
         let lookup = timeout(DNS_DEADLINE, dns.txt_lookup(record.map_err(|_| not_found("not a domain"))?));
         let answer = match lookup.await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) if error.is_no_records_found() => return Err(not_found("the domain has no DNSLink record")),
-            // Caches would keep status 404, although the record may exist.
-            Ok(Err(error)) => return Err(Failure::new(StatusCode::BAD_GATEWAY, format!("resolve {name}: {error}"))),
+            Ok(Err(error)) => return Err(failed(error.to_string())),
             Err(_) => {
                 return Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, format!("resolve {name}: DNS does not answer")));
             }

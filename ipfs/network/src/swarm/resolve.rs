@@ -1,9 +1,7 @@
 //! Resolves the names in addresses. The owner of a name can make it point anywhere, so each result is checked.
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::OnceLock;
 
-use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
 use multiaddr::Multiaddr;
 use pinfold_base::PeerId;
@@ -12,6 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::Trust;
 use super::address::{Route, Target, Transport};
+use crate::dns::Dns;
 
 /// Limits for one address. The TXT records of a name can contain further names.
 const MAX_LOOK_UPS: usize = 8;
@@ -21,7 +20,7 @@ const MAX_SOCKETS: usize = 4;
 const MAX_THREADS: usize = 16;
 
 #[derive(Default)]
-pub struct Resolver(OnceLock<Option<TokioResolver>>);
+pub struct Resolver(Dns);
 
 impl Resolver {
     /// Returns the permitted sockets at which `peer` is said to listen, each with its transport.
@@ -47,8 +46,7 @@ impl Resolver {
     }
 
     async fn texts(&self, name: &str) -> Vec<String> {
-        let dns = self.0.get_or_init(|| TokioResolver::builder_tokio().and_then(|builder| builder.build()).ok());
-        let Some(dns) = dns else { return Vec::new() };
+        let Ok(dns) = self.0.resolver() else { return Vec::new() };
         let Ok(found) = dns.txt_lookup(format!("_dnsaddr.{name}.")).await else { return Vec::new() };
         let texts = found.answers().iter().filter_map(|record| match &record.data {
             RData::TXT(text) => String::from_utf8(text.txt_data.concat()).ok(),
