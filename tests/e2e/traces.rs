@@ -5,13 +5,16 @@ use std::sync::{Arc, Mutex};
 
 use ctl::local::cluster::Ipfs;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
-use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
+};
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value};
 use opentelemetry_proto::tonic::trace::v1::Span;
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
+use prost::Message as _;
 use serde_json::json;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Response, Status};
@@ -127,5 +130,47 @@ async fn one_trace_follows_a_pin_from_the_request_to_the_ipfs_nodes() {
         assert_eq!((pin.service.as_str(), &pin.span.parent_span_id), ("ipfs-connector", &own.span_id));
         assert_eq!(attribute(&pin.span.attributes, "cid"), cid);
         assert_eq!(attribute(&pin.span.attributes, "outcome"), "Pinned");
+    }
+}
+
+/// A collector that rejects all spans.
+struct Rejecting;
+
+fn rejection() -> ExportTraceServiceResponse {
+    let partial = ExportTracePartialSuccess { rejected_spans: 7, error_message: "the quota is used up".to_owned() };
+    ExportTraceServiceResponse { partial_success: Some(partial) }
+}
+
+#[tonic::async_trait]
+impl TraceService for Rejecting {
+    async fn export(
+        &self,
+        _: tonic::Request<ExportTraceServiceRequest>,
+    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
+        Ok(Response::new(rejection()))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_says_that_a_collector_has_rejected_spans() {
+    let over_http = async |_: axum::body::Bytes| rejection().encode_to_vec();
+    let both = tonic::service::Routes::new(TraceServiceServer::new(Rejecting)).into_axum_router();
+    let both = both.route("/v1/traces", axum::routing::post(over_http));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move { axum::serve(listener, both).await });
+
+    for (protocol, path) in [("grpc", ""), ("http/protobuf", "/v1/traces")] {
+        let settings = vec![
+            ("observations.tracing.enable_tracing", json!(true)),
+            ("observations.tracing.otlp_endpoint", json!(format!("http://{address}{path}"))),
+            ("observations.tracing.otlp_protocol", json!(protocol)),
+            ("observations.tracing.sampling_prob", json!(1.0)),
+        ];
+        let cluster = TestCluster::start_with(1, Ipfs::Embedded { gateways: Vec::new() }, settings).await;
+        Request::new("GET", "/pins").send(&cluster.peer(0).api).await.unwrap();
+        let log = || std::fs::read_to_string(cluster.peer(0).folder.join("logs/api-gateway.log")).unwrap();
+        eventually(protocol, || async { log().contains("the quota is used up") }).await;
+        assert_eq!(log().matches("opentelemetry").count(), 1, "{}", log());
     }
 }

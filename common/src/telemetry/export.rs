@@ -13,6 +13,9 @@ use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, SpanData, SpanExporte
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tonic::transport::ClientTlsConfig;
+use tracing::Metadata;
+use tracing::subscriber::Interest;
+use tracing_subscriber::layer::{Context, Filter};
 
 use crate::security::tls::ServiceKind;
 use crate::{Error, Result, VERSION, http_client};
@@ -23,6 +26,8 @@ pub const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
 const HTTP_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum pause that a collector can ask for.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
+/// Number of bytes after which the rest of a collector's answer is ignored.
+const MAX_ANSWER_BYTES: usize = 64 * 1024;
 /// Minimum time between two warnings about lost traces.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -97,7 +102,7 @@ impl Traces {
             }
         };
         let otlp = built.map_err(|error| failed(&error))?;
-        let exporter = Exporter { otlp, protocol: export.protocol, warned_at: Mutex::new(None) };
+        let exporter = Exporter { otlp, protocol: export.protocol, warnings: Warnings::default() };
         let mut builder =
             SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource(service, export));
         if let Some(fraction) = export.sampling {
@@ -132,22 +137,72 @@ fn resource(service: ServiceKind, export: &Export) -> Resource {
         .build()
 }
 
+/// Limits how often one problem is logged.
+#[derive(Debug, Default)]
+struct Warnings {
+    last_at: Mutex<Option<Instant>>,
+}
+
+impl Warnings {
+    fn take_turn(&self) -> bool {
+        let mut last_at = self.last_at.lock();
+        let is_due = last_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            *last_at = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
+/// Keeps the events of the library out of the log, except that a collector has rejected spans. The library reports that in
+/// no other way.
+#[derive(Default)]
+pub(super) struct LibraryEvents {
+    rejections: Warnings,
+}
+
+fn is_of_library(metadata: &Metadata<'_>) -> bool {
+    metadata.target().starts_with("opentelemetry")
+}
+
+fn is_rejection(metadata: &Metadata<'_>) -> bool {
+    metadata.name().ends_with(".PartialSuccess")
+}
+
+impl<S> Filter<S> for LibraryEvents {
+    fn callsite_enabled(&self, metadata: &'static Metadata<'static>) -> Interest {
+        if !is_of_library(metadata) {
+            Interest::always()
+        } else if is_rejection(metadata) {
+            Interest::sometimes()
+        } else {
+            Interest::never()
+        }
+    }
+
+    fn enabled(&self, metadata: &Metadata<'_>, _: &Context<'_, S>) -> bool {
+        !is_of_library(metadata) || (is_rejection(metadata) && self.rejections.take_turn())
+    }
+
+    fn max_level_hint(&self) -> Option<tracing::level_filters::LevelFilter> {
+        Some(tracing::level_filters::LevelFilter::TRACE)
+    }
+}
+
 #[derive(Debug)]
 struct Exporter {
     otlp: opentelemetry_otlp::SpanExporter,
     protocol: Protocol,
-    warned_at: Mutex<Option<Instant>>,
+    warnings: Warnings,
 }
 
 impl SpanExporter for Exporter {
     async fn export(&self, mut batch: Vec<SpanData>) -> OTelSdkResult {
         batch.iter_mut().for_each(add_conventions);
         let result = self.otlp.export(batch).await;
-        let mut warned_at = self.warned_at.lock();
         if let Err(error) = &result
-            && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+            && self.warnings.take_turn()
         {
-            *warned_at = Some(Instant::now());
             tracing::warn!(
                 %error,
                 protocol = ?self.protocol,
@@ -207,15 +262,27 @@ impl HttpClient for Client {
         let (head, body) = request.into_parts();
         // This also turns a password in the URL into a header.
         let request = self.client.post(head.uri.to_string()).headers(head.headers).body(body);
-        let response = self.runtime.spawn(async move { request.send().await }).await??;
+        let response = self.runtime.spawn(exchange(request)).await??;
         if !response.status().is_success()
             && let Some(pause) = http_client::retry_after(response.headers())
         {
             *self.paused_until.lock() = Some(Instant::now() + pause.min(MAX_PAUSE));
         }
-        // Only the status and the headers decide what happens next.
-        Ok(Response::from(response).map(|_| Bytes::new()))
+        Ok(response)
     }
+}
+
+/// The body of the answer says how many spans the collector has rejected.
+async fn exchange(request: reqwest::RequestBuilder) -> reqwest::Result<Response<Bytes>> {
+    let mut response = request.send().await?;
+    let mut body = Vec::new();
+    // The status counts even if the body breaks off.
+    while body.len() < MAX_ANSWER_BYTES
+        && let Ok(Some(piece)) = response.chunk().await
+    {
+        body.extend_from_slice(&piece);
+    }
+    Ok(Response::from(response).map(|_| Bytes::from(body)))
 }
 
 #[cfg(test)]

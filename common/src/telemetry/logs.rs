@@ -4,9 +4,10 @@ use std::io::IsTerminal as _;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{FilterExt as _, Targets};
 use tracing_subscriber::{Layer, Registry, reload};
 
+use super::export::LibraryEvents;
 use super::format::LineFormat;
 use super::levels::directives;
 use super::output::{Format, LogFile, Output};
@@ -75,7 +76,7 @@ pub(super) fn layer(service: ServiceKind, options: &LogOptions) -> Result<impl L
         .with_writer(move || writer.clone());
     let running = Running { output, filter: handle, levels: Mutex::new(levels) };
     RUNNING.set(running).map_err(|_| Error::internal("the log was started twice"))?;
-    Ok(lines.with_filter(filter))
+    Ok(lines.with_filter(filter.and(LibraryEvents::default())))
 }
 
 impl Levels {
