@@ -36,7 +36,7 @@ pub async fn find(routers: Option<&Routers>, network: Option<&Network>, cid: &Ci
     let dht = dht_error.map(|error| RouterAnswer {
         router: "DHT".to_owned(),
         providers: nodes.len() as u64,
-        over_http: 0,
+        over_http: nodes.values().filter(|node| !node.web.is_empty()).count() as u64,
         error,
     });
     let mut routers = Vec::new();

@@ -7,6 +7,7 @@
 
 pub mod announce;
 pub mod bitswap;
+mod busy;
 mod config;
 mod content;
 pub mod dht;

@@ -60,7 +60,8 @@ impl Network {
     /// The protocols that the node answers.
     pub const PROTOCOLS: [&str; 5] = [bitswap::PROTOCOLS[0], bitswap::PROTOCOLS[1], IDENTIFY, PING, STOP];
 
-    /// Opens the ports, but contacts nobody. `providers` asks the delegated routers.
+    /// Opens the ports, but contacts nobody. `providers` asks the delegated routers, and learns of the gateways that
+    /// the DHT names.
     pub async fn open(
         config: NetworkConfig,
         key: &Keypair,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ipfs_blockstore::disks::Predecessors;
 use ipfs_network::NetworkConfig;
+use ipfs_network::exchange::Providers;
 use ipfs_network::routers::Routers;
 use multiaddr::Multiaddr;
 use pinfold_base::shutdown::Shutdown;
@@ -75,5 +76,17 @@ impl EmbeddedConfig {
             is_read_only: false,
             shutdown: Shutdown::new(),
         }
+    }
+}
+
+impl EmbeddedConfig {
+    /// The source that fetches from providers over HTTP. Without routers, only the public DHT can name them.
+    pub(crate) fn providers(&self) -> pinfold_base::Result<Option<Providers>> {
+        let routers = match (&self.routers, &self.network) {
+            (Some(routers), _) => routers.clone(),
+            (None, Some(network)) if network.swarm_key.is_none() => Routers::none(network.trust_in_strangers)?,
+            (None, _) => return Ok(None),
+        };
+        Ok(Some(Providers::new(routers)))
     }
 }

@@ -46,7 +46,7 @@ use ipfs_blockstore::now;
 use ipfs_blockstore::recent::RecentBlocks;
 use ipfs_blockstore::store::{Enqueued, OpenHold, Options, Store, Usage};
 
-use ipfs_network::exchange::{BlockExchange, Gateways, Providers};
+use ipfs_network::exchange::{BlockExchange, Gateways};
 use ipfs_unixfs::content::check_in_background;
 use ipfs_unixfs::{Verified, inline_data};
 use multiaddr::Protocol;
@@ -165,7 +165,7 @@ impl EmbeddedNode {
         .await?;
 
         let mut outside: Vec<Arc<dyn BlockExchange>> = Vec::new();
-        let providers = config.routers.clone().map(|routers| Arc::new(Providers::new(routers)));
+        let providers = config.providers().map_err(|error| cannot_open(&error))?.map(Arc::new);
         if let Some(providers) = &providers {
             outside.push(providers.clone());
         }
@@ -174,13 +174,14 @@ impl EmbeddedNode {
         }
         let network = match config.network.clone().filter(|_| !config.is_read_only) {
             Some(settings) => {
-                let opened = Network::open(settings, &key, &config.folder.join(NETWORK_FOLDER), providers).await;
+                let opened =
+                    Network::open(settings, &key, &config.folder.join(NETWORK_FOLDER), providers.clone()).await;
                 Some(opened.map_err(|error| cannot_open(&error))?)
             }
             None => None,
         };
         if let Some(network) = &network {
-            outside = vec![Arc::new(Race::new(outside, network.exchange()))];
+            outside = vec![Arc::new(Race::new(outside, network.exchange(), providers))];
         }
         let denied = denied::Denied::default();
         outside = outside.into_iter().map(|source| denied.screen(source)).collect();

@@ -1,5 +1,6 @@
 //! Asks the sources that speak HTTP and bitswap at the same time. The side that has sent the previous block of a DAG
-//! gets a head start, so that most blocks are transferred only once.
+//! gets a head start, so that most blocks are transferred only once. Only bitswap searches the DHT, so the gateways that it
+//! finds there are asked even after the HTTP side has given up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,13 +9,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::{Either, select};
 use futures::stream::BoxStream;
-use ipfs_network::exchange::{BlockExchange, Streamed, Want};
+use ipfs_network::exchange::{BlockExchange, Providers, Streamed, Want};
 use ipfs_network::{FetchError, Result};
 use ipfs_unixfs::Verified;
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 use pinfold_base::Cid;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::sources::{Answer, BUSY_PAUSE, Sources};
 
@@ -30,16 +32,36 @@ const HTTP: usize = 1;
 pub struct Race {
     /// Bitswap, and HTTP if it has sources.
     sides: Vec<Sources>,
+    /// Also one of the sources of the HTTP side.
+    providers: Option<Arc<Providers>>,
     winners: Cache<Cid, usize>,
 }
 
 impl Race {
-    pub fn new(http: Vec<Arc<dyn BlockExchange>>, bitswap: Arc<dyn BlockExchange>) -> Race {
+    pub fn new(
+        http: Vec<Arc<dyn BlockExchange>>,
+        bitswap: Arc<dyn BlockExchange>,
+        providers: Option<Arc<Providers>>,
+    ) -> Race {
         let mut sides = vec![Sources::new(vec![bitswap])];
         if !http.is_empty() {
             sides.push(Sources::new(http));
         }
-        Race { sides, winners: Cache::builder().max_capacity(MAX_DAGS).eviction_policy(EvictionPolicy::lru()).build() }
+        let winners = Cache::builder().max_capacity(MAX_DAGS).eviction_policy(EvictionPolicy::lru()).build();
+        Race { sides, providers, winners }
+    }
+
+    /// Returns `None` if the DHT has named no gateway when `sides_ended` is triggered.
+    async fn ask_dht_gateways(&self, want: Want, sides_ended: &CancellationToken) -> Option<Answer> {
+        match self.providers.as_ref()?.fetch_from_dht_gateways(want, sides_ended.cancelled()).await.transpose()? {
+            Ok(block) => {
+                self.winners.insert(want.root, HTTP);
+                Some(Answer::Found(block))
+            }
+            Err(FetchError::NoProviders(text)) => Some(Answer::NotFound(text)),
+            Err(FetchError::Busy(text)) => Some(Answer::Busy(text)),
+            Err(error) => Some(Answer::Unknown(error.to_string())),
+        }
     }
 
     /// A busy side is asked again for as long as the other one searches.
@@ -63,8 +85,8 @@ impl Race {
     }
 }
 
-/// Returns the block if a side has found it, and otherwise an error with the reasons of both.
-fn combine(answers: [Option<Answer>; 2]) -> Result<Verified> {
+/// Returns the block if a side has found it, and otherwise an error with the reasons of all.
+fn combine(answers: [Option<Answer>; 3]) -> Result<Verified> {
     let mut texts = Vec::new();
     let mut is_busy = false;
     let mut is_unknown = false;
@@ -118,7 +140,20 @@ impl BlockExchange for Race {
         if let Some(Answer::Found(block)) = answer {
             return Ok(Some(block));
         }
-        combine([answer, slower.await]).map(Some)
+
+        let sides_ended = CancellationToken::new();
+        let from_dht = Box::pin(self.ask_dht_gateways(want, &sides_ended));
+        let answers = match select(slower, from_dht).await {
+            Either::Left((Some(Answer::Found(block)), _)) | Either::Right((Some(Answer::Found(block)), _)) => {
+                return Ok(Some(block));
+            }
+            Either::Left((later, from_dht)) => {
+                sides_ended.cancel();
+                [answer, later, from_dht.await]
+            }
+            Either::Right((of_gateways, slower)) => [answer, slower.await, of_gateways],
+        };
+        combine(answers).map(Some)
     }
 
     fn fetch_many(&self, root: Cid, cids: Vec<Cid>) -> BoxStream<'static, Streamed> {
@@ -159,7 +194,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_faster_side_gets_the_next_blocks_until_it_is_slow_or_lacks_one() {
         let [http, bitswap] = [(); 2].map(|()| Arc::new(DelayedExchange::default()));
-        let race = Race::new(vec![http.clone()], bitswap.clone());
+        let race = Race::new(vec![http.clone()], bitswap.clone(), None);
         let cid = Cid::new_v1(0x55, Code::Sha2_256.digest(b""));
         // The seconds of HTTP and bitswap; whether the block comes, when, and the requests of each so far.
         let steps = [

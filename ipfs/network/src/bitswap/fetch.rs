@@ -287,6 +287,7 @@ impl Inner {
                 Some(ended) = requests.next() => {
                     if let Some((peer, Answer::Block(block))) = ended {
                         dag.add(peer);
+                        self.search.node_has_sent();
                         return Some(block);
                     }
                     next_start = Instant::now();

@@ -14,8 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::NetworkConfig;
 use crate::dht::Dht;
-use crate::exchange::Providers;
-use crate::routers::LookUp;
+use crate::exchange::{Interest, Providers};
 use crate::swarm::{Connection, Contact, Swarm, Trust, ip_of};
 
 /// Time that connected nodes and origins get before further nodes are contacted.
@@ -80,6 +79,10 @@ enum Outcome {
 impl Tally {
     fn add(&mut self, peer: PeerId, outcome: Outcome) {
         self.tried.insert(peer);
+        if outcome != Outcome::Failed {
+            self.other_transports.remove(&peer);
+            self.behind_nat.remove(&peer);
+        }
         match outcome {
             Outcome::Reached => self.reached.insert(peer),
             Outcome::BehindNat => self.behind_nat.insert(peer),
@@ -129,15 +132,26 @@ impl Search {
         connections
     }
 
+    /// Records that a node has sent the first block of a DAG, so it may have the next DAG too.
+    pub(super) fn node_has_sent(&self) {
+        if let Some(providers) = &self.providers {
+            providers.directory.node_has_sent();
+        }
+    }
+
     pub(super) async fn connect(&self, cid: Cid, origins: &[Contact]) -> Report {
-        let look_up = self.providers.as_ref().map(|providers| providers.look_up(&cid));
+        let interest = self.providers.as_ref().map(|providers| providers.directory.interest(cid));
+        let interest = interest.as_ref();
         let is_alone = origins.is_empty() && self.sources().is_empty();
         let (found, named) = mpsc::channel(MAX_NAMED);
         let naming = async move {
             if !is_alone {
                 sleep(HEAD_START).await;
             }
-            tokio::join!(self.named_by_routers(look_up, found.clone()), self.named_by_dht(cid, found)).1
+            if let Some(interest) = interest {
+                interest.head_start().await;
+            }
+            tokio::join!(self.named_by_routers(interest, found.clone()), self.named_by_dht(cid, interest, found)).1
         };
         let to_origins = join_all(origins.iter().map(|origin| self.try_all_addresses(origin)));
         let (outcomes, in_dht, providers) = tokio::join!(to_origins, naming, self.connect_to_providers(named));
@@ -179,7 +193,7 @@ impl Search {
                 },
                 Some((outcome, provider)) = dials.next() => {
                     tally.add(provider.peer, outcome);
-                    if outcome == Outcome::Failed {
+                    if matches!(outcome, Outcome::Failed | Outcome::OtherTransports) {
                         failed.push(provider);
                     }
                 }
@@ -192,10 +206,18 @@ impl Search {
     }
 
     /// Returns the number of providers. One that is named again with another host is passed on again.
-    async fn named_by_dht(&self, cid: Cid, found: mpsc::Sender<Contact>) -> crate::Result<usize> {
+    async fn named_by_dht(
+        &self,
+        cid: Cid,
+        interest: Option<&Interest<'_>>,
+        found: mpsc::Sender<Contact>,
+    ) -> crate::Result<usize> {
         let mut seen: HashMap<PeerId, Vec<Multiaddr>> = HashMap::new();
         let mut count = 0;
         let add = |provider: Contact| {
+            if let Some(interest) = interest.filter(|_| provider.peer != self.swarm.own) {
+                interest.add_from_dht(&provider.web);
+            }
             let is_news = seen.get(&provider.peer).is_none_or(|known| provider.has_other_host(known));
             if is_news && count < MAX_NAMED {
                 count += 1;
@@ -208,8 +230,8 @@ impl Search {
         Ok(seen.len())
     }
 
-    async fn named_by_routers(&self, look_up: Option<LookUp>, found: mpsc::Sender<Contact>) {
-        let Some(look_up) = look_up else { return };
+    async fn named_by_routers(&self, interest: Option<&Interest<'_>>, found: mpsc::Sender<Contact>) {
+        let Some(look_up) = interest.map(Interest::look_up) else { return };
         let mut answers = look_up.answers();
         let mut seen = HashSet::new();
         loop {

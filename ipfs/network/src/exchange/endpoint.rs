@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use http::{HeaderMap, StatusCode, header};
+use http::{StatusCode, header};
 use ipfs_unixfs::{MAX_BLOCK_BYTES, Verified};
 use parking_lot::Mutex;
 use pinfold_base::Cid;
 use pinfold_base::error::root_cause;
-use pinfold_base::http_client::retry_after;
 use reqwest::{Client, Url};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
+use crate::busy::busy_pause;
 use crate::{FetchError, Result};
 
 /// Maximum number of parallel requests to one gateway. Public gateways refuse clients that send too many.
@@ -25,10 +25,6 @@ const RAW_BLOCK: &str = "application/vnd.ipld.raw";
 const MISS_PENALTY: Duration = Duration::from_secs(1);
 /// Time for which other gateways are preferred after a failure.
 const LAST_AFTER_FAILURE: Duration = Duration::from_secs(30);
-
-/// Minimum and maximum pause after a gateway has answered that it is busy. The minimum also applies if it names no time.
-const MIN_BUSY_PAUSE: Duration = Duration::from_secs(1);
-const MAX_BUSY_PAUSE: Duration = Duration::from_secs(3600);
 
 pub struct Endpoint {
     base: Url,
@@ -50,7 +46,7 @@ struct Speed {
 /// Decides which gateway gets the next request: the one with the smallest rank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
-    has_failed: bool,
+    pub has_failed: bool,
     expected_time: Duration,
 }
 
@@ -132,17 +128,6 @@ impl Endpoint {
             data.extend_from_slice(&chunk);
         }
         Verified::check(*cid, data.freeze()).map(Some).map_err(|error| FetchError::Refused(format!("{host}: {error}")))
-    }
-}
-
-/// Returns how long a gateway wants no requests, if its response says that it is busy. Without `Retry-After`, status
-/// 503 usually means that the gateway is broken.
-fn busy_pause(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
-    let asked = retry_after(headers);
-    match status {
-        StatusCode::TOO_MANY_REQUESTS => Some(asked.unwrap_or_default().clamp(MIN_BUSY_PAUSE, MAX_BUSY_PAUSE)),
-        StatusCode::SERVICE_UNAVAILABLE => Some(asked?.clamp(MIN_BUSY_PAUSE, MAX_BUSY_PAUSE)),
-        _ => None,
     }
 }
 

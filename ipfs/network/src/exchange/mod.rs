@@ -1,6 +1,7 @@
 //! Sources of blocks: providers on the public IPFS network that can be reached over HTTP, and configured gateways. The
 //! owner of a node can add further sources.
 
+mod directory;
 mod endpoint;
 mod gateways;
 mod providers;
@@ -12,6 +13,7 @@ use pinfold_base::Cid;
 
 use crate::Result;
 
+pub(crate) use directory::Interest;
 pub use gateways::Gateways;
 pub use providers::Providers;
 

@@ -1,4 +1,4 @@
-//! Fetches blocks over HTTP from the providers that delegated routers name. One look-up serves all blocks of a DAG.
+//! Fetches blocks over HTTP from the providers that the [`Directory`] knows. One look-up serves all blocks of a DAG.
 //! Each block is requested from the fastest provider and, if that takes too long, from other providers in parallel.
 
 use std::collections::HashMap;
@@ -11,11 +11,12 @@ use ipfs_unixfs::Verified;
 use parking_lot::Mutex;
 use pinfold_base::Cid;
 use reqwest::Url;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
+use super::directory::{CHANGE_INTERVAL, Directory, Interest};
 use super::endpoint::Endpoint;
 use super::{BlockExchange, Want};
-use crate::routers::{Answers, LookUp, Routers};
+use crate::routers::{Answers, ROUTERS, Routers};
 use crate::{FetchError, Result};
 
 /// Maximum number of providers that are asked at the same time for one block.
@@ -24,83 +25,31 @@ const PARALLEL_REQUESTS: usize = 3;
 /// the first request.
 const MIN_HEAD_START: Duration = Duration::from_millis(500);
 const MAX_HEAD_START: Duration = Duration::from_secs(2);
-/// Time after which a DAG is looked up again.
-const LOOK_UP_TTL: Duration = Duration::from_secs(600);
-/// Maximum numbers of entries in `searches` and `endpoints`. When a limit is reached, all entries are deleted.
-const MAX_SEARCHES: usize = 256;
+/// Maximum number of entries in `endpoints`. When the limit is reached, all entries are deleted.
 const MAX_ENDPOINTS: usize = 1024;
 /// Maximum number of failed requests in an error message.
 const MAX_PROBLEMS: usize = 3;
 
 pub struct Providers {
-    routers: Routers,
+    pub(crate) directory: Directory,
     /// The providers' gateways, with their speeds.
     endpoints: Mutex<HashMap<Url, Arc<Endpoint>>>,
-    /// The look-ups of recent roots and blocks.
-    searches: Mutex<HashMap<Cid, Arc<Search>>>,
-}
-
-/// A look-up of one CID.
-struct Search {
-    started: Instant,
-    look_up: LookUp,
-    /// Gateways that have sent blocks of this DAG, although the routers did not name them as providers of its root.
-    others: Mutex<Vec<Url>>,
-}
-
-impl Search {
-    fn remember(&self, gateway: Url) {
-        let mut others = self.others.lock();
-        if !others.contains(&gateway) {
-            others.push(gateway);
-        }
-    }
-}
-
-/// What a gateway has answered.
-struct Response {
-    url: Url,
-    endpoint: Arc<Endpoint>,
-    result: Result<Option<Verified>>,
 }
 
 /// The requests for one block.
-#[derive(Default)]
-struct Attempts {
-    asked: Vec<Url>,
-    /// Why the gateways did not return the block.
-    problems: Vec<String>,
-    /// Whether a request has failed, so that the gateway may still have the block.
-    has_failed: bool,
-    /// Whether a gateway has answered that it is busy.
-    is_busy: bool,
+struct Attempts<'a> {
+    providers: &'a Providers,
+    cid: Cid,
+    dag: &'a Interest<'a>,
+    /// Recent providers of other DAGs. They are asked last, and it means nothing if they fail.
+    guesses: Vec<Url>,
+    /// The gateways that have answered without the block. `None` if a gateway lacks it.
+    failures: Vec<(Url, Option<FetchError>)>,
 }
 
 impl Providers {
     pub fn new(routers: Routers) -> Providers {
-        Providers { routers, endpoints: Mutex::default(), searches: Mutex::default() }
-    }
-
-    /// The answers of the routers about a CID, which bitswap uses too.
-    pub(crate) fn look_up(&self, cid: &Cid) -> LookUp {
-        self.search(cid).look_up.clone()
-    }
-
-    /// Starts a look-up, unless there is a recent one.
-    fn search(&self, cid: &Cid) -> Arc<Search> {
-        let mut searches = self.searches.lock();
-        if let Some(search) = searches.get(cid)
-            && search.started.elapsed() < LOOK_UP_TTL
-        {
-            return search.clone();
-        }
-        if searches.len() >= MAX_SEARCHES {
-            searches.clear();
-        }
-        let look_up = self.routers.find(cid);
-        let search = Arc::new(Search { started: Instant::now(), look_up, others: Mutex::default() });
-        searches.insert(*cid, search.clone());
-        search
+        Providers { directory: Directory::new(routers), endpoints: Mutex::default() }
     }
 
     fn endpoint(&self, url: &Url) -> Arc<Endpoint> {
@@ -111,55 +60,21 @@ impl Providers {
         endpoints.entry(url.clone()).or_insert_with(|| Arc::new(Endpoint::new(url.clone()))).clone()
     }
 
-    /// The best gateway that has not been asked yet.
-    fn next(&self, search: &Search, answers: &Answers, asked: &[Url]) -> Option<(Url, Arc<Endpoint>)> {
-        let others = search.others.lock();
-        let named = answers.routers.iter().flat_map(|answer| &answer.gateways);
-        let unasked = others.iter().chain(named).filter(|url| !asked.contains(url));
-        unasked.map(|url| (url.clone(), self.endpoint(url))).min_by_key(|(_, endpoint)| endpoint.rank())
-    }
-
-    /// Requests a block from the providers that the search has found so far. The routers may find more providers in the
-    /// meantime.
-    async fn ask(&self, search: &Search, cid: &Cid, attempts: &mut Attempts) -> Option<(Url, Verified)> {
-        let client = self.routers.provider_client();
-        let mut answers = search.look_up.answers();
-        let mut running = FuturesUnordered::new();
-        let mut next_start = Instant::now();
-        loop {
-            let (next, is_complete) = {
-                let current = answers.borrow_and_update();
-                (self.next(search, &current, &attempts.asked), current.is_complete)
-            };
-            let is_waiting = next_start > Instant::now();
-            match next {
-                Some((url, endpoint)) if !is_waiting && running.len() < PARALLEL_REQUESTS => {
-                    let head_start = (2 * endpoint.expected_time()).clamp(MIN_HEAD_START, MAX_HEAD_START);
-                    next_start = Instant::now() + head_start;
-                    attempts.asked.push(url.clone());
-                    running.push(async move {
-                        let result = endpoint.get(client, cid).await;
-                        Response { url, endpoint, result }
-                    });
-                    continue;
-                }
-                None if running.is_empty() && is_complete => return None,
-                Some(_) | None => {}
-            }
-
-            tokio::select! {
-                Some(Response { url, endpoint, result }) = running.next() => {
-                    match result {
-                        Ok(Some(block)) => return Some((url, block)),
-                        Ok(None) => attempts.problems.push(format!("{}: not found", endpoint.host())),
-                        Err(error) => attempts.add_failure(&error),
-                    }
-                    next_start = Instant::now();
-                }
-                changed = answers.changed(), if !is_complete => changed.ok()?,
-                () = sleep_until(next_start), if is_waiting => {}
-            }
+    /// Asks the gateways that bitswap's search finds in the DHT, as they are named until `search_ended`. Returns `None`
+    /// if there are none.
+    pub async fn fetch_from_dht_gateways(
+        &self,
+        want: Want,
+        search_ended: impl Future<Output = ()>,
+    ) -> Result<Option<Verified>> {
+        let dag = self.directory.interest(want.root);
+        let of_block = self.directory.interest(want.cid);
+        let named = || [dag.gateways_from_dht(), of_block.gateways_from_dht()].concat();
+        let mut attempts = Attempts::new(self, want.cid, &dag);
+        if let Some(block) = attempts.ask(named, search_ended).await {
+            return Ok(Some(block));
         }
+        attempts.failure(&named(), "the DHT named gateways").map_or(Ok(None), Err)
     }
 }
 
@@ -170,58 +85,139 @@ impl BlockExchange for Providers {
     }
 
     async fn fetch(&self, want: Want) -> Result<Option<Verified>> {
-        let mut attempts = Attempts::default();
         // Whoever provides the root usually has the whole DAG.
-        let root = self.search(&want.root);
-        if let Some((_, block)) = self.ask(&root, &want.cid, &mut attempts).await {
+        let dag = self.directory.interest(want.root);
+        let mut attempts = Attempts::new(self, want.cid, &dag);
+        if dag.gateways().is_empty() {
+            attempts.guesses = self.directory.recent_gateways();
+            attempts.guesses.retain(|url| !self.endpoint(url).rank().has_failed);
+        }
+        let mut answers = Answers::default();
+        let looking_up = async {
+            dag.head_start().await;
+            answers = dag.look_up().complete().await;
+        };
+        if let Some(block) = attempts.ask(|| dag.gateways(), looking_up).await {
             return Ok(Some(block));
         }
-        // A busy provider probably has the block, so there is no need to ask the routers for others.
-        if attempts.is_busy {
-            return Err(attempts.busy());
-        }
 
-        let mut last = root.clone();
-        if want.cid != want.root {
-            last = self.search(&want.cid);
-            if let Some((url, block)) = self.ask(&last, &want.cid, &mut attempts).await {
-                root.remember(url);
+        // A busy provider probably has the block, so there is no need to ask the routers for others.
+        let of_block = self.directory.interest(want.cid);
+        if want.cid != want.root && !attempts.is_any_busy(&dag.gateways()) {
+            attempts.guesses.clear();
+            let looking_up = async { answers = of_block.look_up().complete().await };
+            if let Some(block) = attempts.ask(|| of_block.gateways(), looking_up).await {
                 return Ok(Some(block));
             }
         }
-        if attempts.is_busy {
-            return Err(attempts.busy());
-        }
 
-        // Forget the look-ups of the root and of the block, so that the next attempt asks the routers again.
-        self.searches.lock().retain(|cid, _| *cid != want.root && *cid != want.cid);
-        Err(attempts.explain(&last.look_up.complete().await))
+        let named = [dag.gateways(), of_block.gateways()].concat();
+        let error = attempts.failure(&named, &describe(&answers)).unwrap_or_else(|| nobody_named(&answers));
+        if !matches!(error, FetchError::Busy(_)) {
+            dag.mark_as_stale();
+            of_block.mark_as_stale();
+        }
+        Err(error)
     }
 }
 
-impl Attempts {
-    fn add_failure(&mut self, error: &FetchError) {
-        self.has_failed = true;
-        self.is_busy |= matches!(error, FetchError::Busy(_));
-        self.problems.push(error.to_string());
+fn describe(answers: &Answers) -> String {
+    if answers.routers.is_empty() {
+        return format!("{ROUTERS} is empty");
+    }
+    answers.routers.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}
+
+/// The error is `Down` if it is open whether there are providers, so that a retry may succeed.
+fn nobody_named(answers: &Answers) -> FetchError {
+    let message = format!("no provider found: {}", describe(answers));
+    let routers = &answers.routers;
+    let has_answer = routers.iter().any(|answer| answer.problem.is_none() || answer.providers > 0);
+    let is_open = routers.iter().any(|answer| answer.is_busy) || (!routers.is_empty() && !has_answer);
+    if is_open { FetchError::Down(message) } else { FetchError::NoProviders(message) }
+}
+
+impl<'a> Attempts<'a> {
+    fn new(providers: &'a Providers, cid: Cid, dag: &'a Interest<'a>) -> Attempts<'a> {
+        Attempts { providers, cid, dag, guesses: Vec::new(), failures: Vec::new() }
     }
 
-    fn busy(mut self) -> FetchError {
-        self.problems.truncate(MAX_PROBLEMS);
-        FetchError::Busy(self.problems.join("; "))
+    /// The best of these gateways that has not been asked yet.
+    fn next(&self, gateways: &[Url], running: &[Url]) -> Option<(Url, Arc<Endpoint>)> {
+        let is_new = |url: &&Url| !running.contains(url) && self.failures.iter().all(|(failed, _)| failed != *url);
+        let new = gateways.iter().filter(is_new).map(|url| (url.clone(), self.providers.endpoint(url)));
+        new.min_by_key(|(_, endpoint)| endpoint.rank())
     }
 
-    /// Returns an error that summarises the answers of the routers and providers. It is `Down` if requests have failed,
-    /// so that a retry may succeed, and `NoProviders` if nobody seems to have the block.
-    fn explain(mut self, answers: &Answers) -> FetchError {
-        let routers = answers.routers.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-        if self.asked.is_empty() {
-            let message = format!("no provider found: {routers}");
-            let has_answer = answers.routers.iter().any(|answer| answer.problem.is_none() || answer.providers > 0);
-            return if has_answer { FetchError::NoProviders(message) } else { FetchError::Down(message) };
+    /// Requests the block from the gateways that `named` returns. There can be more of them until `naming` has ended.
+    async fn ask(&mut self, named: impl Fn() -> Vec<Url>, naming: impl Future<Output = ()>) -> Option<Verified> {
+        let client = self.providers.directory.routers.provider_client();
+        let cid = self.cid;
+        let mut naming = std::pin::pin!(naming);
+        let mut is_naming = true;
+        let mut requests = FuturesUnordered::new();
+        let mut running: Vec<Url> = Vec::new();
+        let mut next_start = Instant::now();
+        loop {
+            let gateways = named();
+            let running_named = running.iter().filter(|url| gateways.contains(url)).count();
+            let next = self.next(&gateways, &running);
+            if next.is_none() && running_named == 0 && !is_naming {
+                return None;
+            }
+            if Instant::now() >= next_start
+                && running_named < PARALLEL_REQUESTS
+                && let Some((url, endpoint)) = next.or_else(|| self.next(&self.guesses, &running))
+            {
+                next_start = Instant::now() + (2 * endpoint.expected_time()).clamp(MIN_HEAD_START, MAX_HEAD_START);
+                running.push(url.clone());
+                let counted = self.dag.count_request();
+                requests.push(async move {
+                    let _counted = counted;
+                    (url, endpoint.get(client, &cid).await)
+                });
+            }
+
+            tokio::select! {
+                Some((url, result)) = requests.next() => {
+                    if let Ok(Some(block)) = result {
+                        self.dag.gateway_has_sent(url);
+                        return Some(block);
+                    }
+                    running.retain(|other| *other != url);
+                    self.failures.push((url, result.err()));
+                    next_start = Instant::now();
+                }
+                () = &mut naming, if is_naming => is_naming = false,
+                () = sleep(CHANGE_INTERVAL) => {}
+            }
         }
-        self.problems.truncate(MAX_PROBLEMS);
-        let message = format!("no provider sent the block: {routers}; {}", self.problems.join("; "));
-        if self.has_failed { FetchError::Down(message) } else { FetchError::NoProviders(message) }
+    }
+
+    fn failures_of(&self, named: &[Url]) -> impl Iterator<Item = &(Url, Option<FetchError>)> {
+        self.failures.iter().filter(|(url, _)| named.contains(url))
+    }
+
+    fn is_any_busy(&self, named: &[Url]) -> bool {
+        self.failures_of(named).any(|(_, error)| matches!(error, Some(FetchError::Busy(_))))
+    }
+
+    /// Summarises what these gateways have answered. The error is `Down` if requests have failed, so that a retry may
+    /// succeed, and `NoProviders` if nobody seems to have the block. Returns `None` if none of them was asked.
+    fn failure(&self, named: &[Url], who_named: &str) -> Option<FetchError> {
+        let describe = |(url, error): &(Url, Option<FetchError>)| match error {
+            Some(error) => error.to_string(),
+            None => format!("{}: not found", url.host_str().unwrap_or_default()),
+        };
+        let problems: Vec<String> = self.failures_of(named).take(MAX_PROBLEMS).map(describe).collect();
+        if problems.is_empty() {
+            return None;
+        }
+        if self.is_any_busy(named) {
+            return Some(FetchError::Busy(problems.join("; ")));
+        }
+        let message = format!("no provider sent the block: {who_named}; {}", problems.join("; "));
+        let has_failed = self.failures_of(named).any(|(_, error)| error.is_some());
+        Some(if has_failed { FetchError::Down(message) } else { FetchError::NoProviders(message) })
     }
 }

@@ -11,16 +11,16 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use http::{StatusCode, header};
 use parking_lot::Mutex;
 use pinfold_base::PeerId;
-use pinfold_base::error::root_cause;
 use pinfold_base::ids::peer_id_base36;
 use pinfold_base::time::Timestamp;
-use reqwest::{Client, Url};
+use reqwest::Url;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Network;
 use crate::dht::Dht;
 use crate::ipns::{MAX_BYTES, Record};
-use crate::routers::{ANSWER_DEADLINE, Routers};
+use crate::routers::Routers;
+use crate::routers::router::{Router, failure};
 
 /// It exceeds the time after which the routers give up.
 const DEADLINE: Duration = Duration::from_secs(50);
@@ -40,14 +40,12 @@ fn dht_key(key: &PeerId) -> Vec<u8> {
     [b"/ipns/".as_slice(), &key.to_bytes()].concat()
 }
 
-fn url_of(router: &Url, key: &PeerId) -> Url {
-    let mut url = router.clone();
-    url.set_path(&format!("{}/routing/v1/ipns/{}", router.path().trim_end_matches('/'), peer_id_base36(key)));
-    url
+fn url_of(router: &Router, key: &PeerId) -> Url {
+    router.url(&format!("ipns/{}", peer_id_base36(key)))
 }
 
-fn router_problem(router: &Url, problem: impl Display) -> String {
-    format!("{}: {problem}", router.host_str().unwrap_or_default())
+fn router_problem(router: &Router, problem: impl Display) -> String {
+    format!("{}: {problem}", router.host())
 }
 
 impl Records {
@@ -60,8 +58,8 @@ impl Records {
         self.network.as_ref().filter(|network| network.has_dht()).map(Network::dht)
     }
 
-    fn routers(&self) -> impl Iterator<Item = (&Client, &Url)> {
-        self.routers.iter().flat_map(|routers| routers.urls().iter().map(|url| (routers.router_client(), url)))
+    fn routers(&self) -> impl Iterator<Item = &Router> {
+        self.routers.iter().flat_map(Routers::all)
     }
 
     /// Returns the newest valid record. Fails if there is none, and a source has not answered.
@@ -69,9 +67,9 @@ impl Records {
         // It is kept even if the look-up in the DHT does not end in time.
         let from_dht: &Mutex<Option<Record>> = &Mutex::default();
         let mut answers: FuturesUnordered<BoxFuture<Result<Option<Record>, String>>> = FuturesUnordered::new();
-        for (client, router) in self.routers() {
+        for router in self.routers() {
             let asking =
-                async move { ask_router(client, router, key).await.map_err(|problem| router_problem(router, problem)) };
+                async move { ask_router(router, key).await.map_err(|problem| router_problem(router, problem)) };
             answers.push(asking.boxed());
         }
         if let Some(dht) = self.dht() {
@@ -106,7 +104,7 @@ impl Records {
 
     /// Sends a record to the DHT and to all routers. It has to reach the DHT or, if there is none, one router.
     pub async fn publish(&self, key: &PeerId, record: &Record) -> Result<(), String> {
-        let to_routers = join_all(self.routers().map(|(client, router)| put_to_router(client, router, key, record)));
+        let to_routers = join_all(self.routers().map(|router| put_to_router(router, key, record)));
         let to_dht = async {
             let dht = self.dht()?;
             let put = dht.put_value(dht_key(key), record.bytes.clone()).await;
@@ -123,12 +121,13 @@ impl Records {
     }
 }
 
-async fn put_to_router(client: &Client, router: &Url, key: &PeerId, record: &Record) -> Result<(), String> {
-    let request = client.put(url_of(router, key)).header(header::CONTENT_TYPE, RECORD_TYPE).timeout(ANSWER_DEADLINE);
-    let response = request.body(record.bytes.clone()).send().await;
-    match response.and_then(reqwest::Response::error_for_status) {
+async fn put_to_router(router: &Router, key: &PeerId, record: &Record) -> Result<(), String> {
+    let sending = router.send(|client| {
+        client.put(url_of(router, key)).header(header::CONTENT_TYPE, RECORD_TYPE).body(record.bytes.clone())
+    });
+    match sending.await.and_then(|response| response.error_for_status().map_err(failure)) {
         Ok(_) => Ok(()),
-        Err(error) => Err(router_problem(router, root_cause(&error))),
+        Err(error) => Err(router_problem(router, error)),
     }
 }
 
@@ -149,10 +148,9 @@ async fn ask_dht(dht: &Dht, key: &PeerId, newest: &Mutex<Option<Record>>) -> Res
 }
 
 /// Asks a delegated router for a record, and verifies it.
-async fn ask_router(client: &Client, router: &Url, key: &PeerId) -> Result<Option<Record>, String> {
-    let text = |error: reqwest::Error| root_cause(&error).to_string();
-    let request = client.get(url_of(router, key)).header(header::ACCEPT, RECORD_TYPE).timeout(ANSWER_DEADLINE);
-    let mut response = request.send().await.map_err(text)?;
+async fn ask_router(router: &Router, key: &PeerId) -> Result<Option<Record>, String> {
+    let sending = router.send(|client| client.get(url_of(router, key)).header(header::ACCEPT, RECORD_TYPE));
+    let mut response = sending.await.map_err(|error| error.to_string())?;
     let media_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     match response.status() {
         StatusCode::OK if media_type.is_some_and(|value| value.starts_with(RECORD_TYPE)) => {}
@@ -164,7 +162,7 @@ async fn ask_router(client: &Client, router: &Url, key: &PeerId) -> Result<Optio
     }
 
     let mut bytes = BytesMut::new();
-    while let Some(chunk) = response.chunk().await.map_err(text)? {
+    while let Some(chunk) = response.chunk().await.map_err(|error| failure(error).to_string())? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() > MAX_BYTES {
             break;

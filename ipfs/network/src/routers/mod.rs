@@ -4,6 +4,7 @@
 mod checked_dns;
 mod provider;
 mod records;
+pub(crate) mod router;
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,20 +12,20 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::{StatusCode, header};
-use pinfold_base::error::root_cause;
 use pinfold_base::ids::{parse_peer_id, shorten};
 use pinfold_base::{Cid, Error, Result, http_client};
 use reqwest::Client;
-use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::FetchError;
 use crate::swarm::{Contact, Trust};
 
 use checked_dns::CheckedDns;
 pub use provider::gateway_url;
 use provider::is_permitted;
 pub use records::{Layout, Records};
+use router::{Router, failure};
 
 pub use reqwest::Url;
 
@@ -32,8 +33,6 @@ pub use reqwest::Url;
 pub const ROUTERS: &str = "ipfs.routers";
 pub const ALLOW_PRIVATE: &str = "ipfs.allow_private_providers";
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
-/// Timeout for the answer of one router, which may search the DHT for 25 seconds. Providers are used as they arrive.
-pub const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
 /// Number of providers after which routers may end an answer.
 const CUT_PROVIDERS: usize = 100;
 
@@ -42,8 +41,6 @@ const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
 /// Maximum numbers of gateways and of libp2p nodes that are taken from one answer.
 const MAX_GATEWAYS: usize = 16;
 const MAX_NODES: usize = CUT_PROVIDERS;
-/// Maximum number of look-ups that run at the same time. Further look-ups wait.
-const PARALLEL_LOOK_UPS: usize = 16;
 /// Accepted formats of an answer. NDJSON is preferred, because routers can send each provider as soon as they find it.
 const ACCEPT: &str = "application/x-ndjson, application/json;q=0.9";
 const LINES: &str = "application/x-ndjson";
@@ -54,16 +51,13 @@ pub struct Routers(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    urls: Vec<Url>,
+    routers: Vec<Router>,
     /// Which addresses of providers are used.
     trust: Trust,
-    /// HTTP client for the routers, which may have private addresses.
-    to_routers: Client,
     /// HTTP client for providers. Anybody can announce a provider, so private addresses are blocked by default.
     to_providers: Client,
     /// The host of the proxy for HTTPS.
     proxy: Option<String>,
-    look_ups: Semaphore,
 }
 
 /// The answer of one router.
@@ -83,6 +77,8 @@ pub struct Answer {
     pub nodes: Vec<Contact>,
     /// Why the router sent no answer or an incomplete one.
     pub problem: Option<String>,
+    /// Whether the problem is that the router limits the rate of requests.
+    pub is_busy: bool,
 }
 
 /// The answers that the routers have sent so far.
@@ -105,27 +101,36 @@ impl Routers {
         if urls.is_empty() {
             return Ok(None);
         }
+        Routers::with_urls(urls, trust).map(Some)
+    }
+
+    /// For a node that learns of providers only from the DHT.
+    pub fn none(trust: Trust) -> Result<Routers> {
+        Routers::with_urls(&[], trust)
+    }
+
+    fn with_urls(urls: &[String], trust: Trust) -> Result<Routers> {
+        let failed = |error| Error::internal(format!("{ROUTERS}: {error}"));
+        // Routers may have private addresses.
         let to_routers = http_client::builder().redirect(http_client::safe_redirects());
+        let client = to_routers.connect_timeout(CONNECT_DEADLINE).build().map_err(failed)?;
         let dns = CheckedDns { trust, proxy: http_client::https_proxy_host() };
         let to_providers = http_client::for_strangers().connect_timeout(CONNECT_DEADLINE).dns_resolver(Arc::new(dns));
-        let failed = |error| Error::internal(format!("{ROUTERS}: {error}"));
-        Ok(Some(Routers(Arc::new(Inner {
-            urls: urls.iter().map(|url| parse(url)).collect::<Result<_>>()?,
+        Ok(Routers(Arc::new(Inner {
+            routers: urls.iter().map(|url| Ok(Router::new(parse(url)?, client.clone()))).collect::<Result<_>>()?,
             trust,
-            to_routers: to_routers.connect_timeout(CONNECT_DEADLINE).build().map_err(failed)?,
             to_providers: to_providers.build().map_err(failed)?,
             proxy: http_client::https_proxy_host(),
-            look_ups: Semaphore::new(PARALLEL_LOOK_UPS),
-        }))))
+        })))
     }
 
-    pub fn urls(&self) -> &[Url] {
-        &self.0.urls
+    pub(crate) fn all(&self) -> &[Router] {
+        &self.0.routers
     }
 
-    /// The client for requests to the routers.
-    pub fn router_client(&self) -> &Client {
-        &self.0.to_routers
+    /// Whether the gateway of a provider may be contacted. Names are checked when they are resolved.
+    pub(crate) fn permits(&self, gateway: &Url) -> bool {
+        self.0.permits(gateway)
     }
 
     /// The client for requests to providers. It connects to private addresses only if the configuration allows it.
@@ -137,13 +142,12 @@ impl Routers {
     pub fn find(&self, cid: &Cid) -> LookUp {
         let inner = self.0.clone();
         let cid = Cid::new_v1(cid.codec(), *cid.hash());
-        let named = |url: &Url| Answer { router: url.host_str().unwrap_or_default().to_owned(), ..Answer::default() };
-        let routers = inner.urls.iter().map(named).collect();
+        let named = |router: &Router| Answer { router: router.host().to_owned(), ..Answer::default() };
+        let routers = inner.routers.iter().map(named).collect();
         let (progress, answers) = watch::channel(Answers { routers, is_complete: false });
         let asking = tokio::spawn(async move {
-            let _permit = inner.look_ups.acquire().await;
-            let urls = inner.urls.iter().enumerate();
-            join_all(urls.map(|(at, url)| inner.ask(url, &cid, Progress { all: &progress, at }))).await;
+            let routers = inner.routers.iter().enumerate();
+            join_all(routers.map(|(at, router)| inner.ask(router, &cid, Progress { all: &progress, at }))).await;
             progress.send_modify(|answers| answers.is_complete = true);
         });
         LookUp { answers, _asking: Arc::new(AbortOnDropHandle::new(asking)) }
@@ -205,48 +209,45 @@ impl Progress<'_> {
 }
 
 impl Inner {
-    async fn ask(&self, router: &Url, cid: &Cid, progress: Progress<'_>) {
+    fn permits(&self, gateway: &Url) -> bool {
+        is_permitted(gateway, self.trust)
+            && (self.trust == Trust::AlsoPrivate || gateway.host_str() != self.proxy.as_deref())
+    }
+
+    async fn ask(&self, router: &Router, cid: &Cid, progress: Progress<'_>) {
+        let _permit = router.look_ups.acquire().await;
         // The first request has no filter, so that users learn about providers that exist but cannot be used.
-        let mut asked = self.read_in_time(router, cid, Filter::None, progress).await;
+        let mut asked = self.read(router, cid, Filter::None, progress).await;
         if progress.is_cut() && progress.gateways() < MAX_GATEWAYS {
-            asked = self.read_in_time(router, cid, Filter::OnlyHttp, progress).await;
+            asked = self.read(router, cid, Filter::OnlyHttp, progress).await;
         }
         let Err(problem) = asked else { return };
-        tracing::debug!(router = router.host_str(), %cid, problem, "a delegated router did not answer");
-        progress.change(|answer| answer.problem = Some(problem));
+        tracing::debug!(router = router.host(), %cid, %problem, "a delegated router did not answer");
+        progress.change(|answer| {
+            answer.is_busy = matches!(problem, FetchError::Busy(_));
+            answer.problem = Some(problem.to_string());
+        });
     }
 
-    async fn read_in_time(
-        &self,
-        router: &Url,
-        cid: &Cid,
-        filter: Filter,
-        progress: Progress<'_>,
-    ) -> Result<(), String> {
-        let read = timeout(ANSWER_DEADLINE, self.read(router, cid, filter, progress)).await;
-        read.unwrap_or_else(|_| Err(format!("no complete answer within {ANSWER_DEADLINE:?}")))
-    }
-
-    async fn read(&self, router: &Url, cid: &Cid, filter: Filter, progress: Progress<'_>) -> Result<(), String> {
-        let mut url = router.clone();
-        url.set_path(&format!("{}/routing/v1/providers/{cid}", router.path().trim_end_matches('/')));
+    /// Providers are recorded as they arrive.
+    async fn read(&self, router: &Router, cid: &Cid, filter: Filter, progress: Progress<'_>) -> crate::Result<()> {
+        let mut url = router.url(&format!("providers/{cid}"));
         if filter == Filter::OnlyHttp {
             url.query_pairs_mut().append_pair("filter-addrs", "http,https");
         }
-        let request = self.to_routers.get(url).header(header::ACCEPT, ACCEPT);
-        let mut response = request.send().await.map_err(|error| root_cause(&error).to_string())?;
+        let mut response = router.send(|client| client.get(url.clone()).header(header::ACCEPT, ACCEPT)).await?;
         match response.status() {
             StatusCode::OK => {}
             // Older routers use this status if they know no provider.
             StatusCode::NOT_FOUND => return Ok(()),
-            status => return Err(format!("answered {status}")),
+            status => return Err(FetchError::Down(format!("answered {status}"))),
         }
 
         let media_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let is_stream = media_type.is_some_and(|value| value.starts_with(LINES));
         let mut records = Records::new(if is_stream { Layout::Lines } else { Layout::Document });
         let mut bytes = 0;
-        while let Some(piece) = response.chunk().await.map_err(|error| root_cause(&error).to_string())? {
+        while let Some(piece) = response.chunk().await.map_err(failure)? {
             for record in records.read(&piece) {
                 let addresses = record.addresses.as_deref().unwrap_or_default();
                 if record.may_speak_bitswap() {
@@ -266,11 +267,7 @@ impl Inner {
     /// Counts a provider, and records those of its gateways that can be used.
     fn add_provider(&self, urls: Vec<Url>, filter: Filter, progress: Progress<'_>) {
         let is_over_http = !urls.is_empty();
-        let is_usable = |url: &Url| {
-            is_permitted(url, self.trust)
-                && (self.trust == Trust::AlsoPrivate || url.host_str() != self.proxy.as_deref())
-        };
-        let mut usable: Vec<Url> = urls.into_iter().filter(is_usable).collect();
+        let mut usable: Vec<Url> = urls.into_iter().filter(|url| self.permits(url)).collect();
         progress.change(|answer| {
             let is_ignored = is_over_http && usable.is_empty();
             usable.retain(|url| !answer.gateways.contains(url));
@@ -291,6 +288,17 @@ impl LookUp {
         self.answers.clone()
     }
 
+    /// The gateways that the routers have named so far.
+    pub(crate) fn gateways(&self) -> Vec<Url> {
+        self.answers.borrow().routers.iter().flat_map(|answer| answer.gateways.clone()).collect()
+    }
+
+    /// Whether all routers have answered, or one has named a provider.
+    pub(crate) fn has_result(&self) -> bool {
+        let answers = self.answers.borrow();
+        answers.is_complete || answers.routers.iter().any(|answer| answer.providers > 0)
+    }
+
     /// Waits until all routers have answered.
     pub async fn complete(&self) -> Answers {
         let mut progress = self.answers.clone();
@@ -302,7 +310,7 @@ impl LookUp {
 
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Answer { router, providers, over_http, ignored, gateways: _, nodes: _, problem } = self;
+        let Answer { router, providers, over_http, ignored, problem, .. } = self;
         match (problem, providers, over_http) {
             (Some(problem), 0, _) => return write!(f, "{router}: {problem}"),
             (None, 0, _) => return write!(f, "{router} named no providers"),

@@ -14,6 +14,9 @@ const MAX_ADDRESSES: usize = 12;
 /// Maximum number of these that lead through a relay.
 const MAX_RELAYED_ADDRESSES: usize = MAX_ADDRESSES / 3;
 
+/// Maximum number of HTTP addresses that are kept of one node.
+const MAX_WEB_ADDRESSES: usize = 2;
+
 /// Maximum size of an address in binary form.
 const MAX_ADDRESS_BYTES: usize = 512;
 
@@ -106,6 +109,8 @@ pub struct Contact {
     pub peer: PeerId,
     /// Those with plain TCP come first, and those through relays last.
     pub addresses: Vec<Multiaddr>,
+    /// The addresses of its HTTP gateway, which have not been checked.
+    pub web: Vec<Multiaddr>,
     pub trust: Trust,
     /// The node has addresses, but only with transports that this one lacks.
     pub has_only_other_transports: bool,
@@ -117,11 +122,16 @@ impl Contact {
         let mut direct = Vec::new();
         let mut over_websocket = Vec::new();
         let mut relayed = Vec::new();
+        let mut web = Vec::new();
         let mut has_other_transport = false;
         let mut has_route = false;
         for mut address in addresses.into_iter().filter(|address| address.len() <= MAX_ADDRESS_BYTES) {
             let Some(route) = Route::of(&address) else {
                 has_other_transport |= !matches!(address.iter().next(), Some(Protocol::P2p(_)) | None);
+                let is_web = address.iter().any(|part| matches!(part, Protocol::Http | Protocol::Https));
+                if is_web && web.len() < MAX_WEB_ADDRESSES {
+                    web.push(address);
+                }
                 continue;
             };
             has_route = true;
@@ -143,7 +153,7 @@ impl Contact {
         relayed.truncate(MAX_RELAYED_ADDRESSES);
         direct.truncate(MAX_ADDRESSES - relayed.len());
         direct.append(&mut relayed);
-        Contact { peer, addresses: direct, trust, has_only_other_transports: has_other_transport && !has_route }
+        Contact { peer, addresses: direct, web, trust, has_only_other_transports: has_other_transport && !has_route }
     }
 
     /// Whether one of the addresses begins with a host that none of `known` has.
