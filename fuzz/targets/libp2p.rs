@@ -3,7 +3,8 @@
 #![no_main]
 
 use bytes::Bytes;
-use ipfs_network::swarm::{Contact, Route, Trust, identify, ip_of, reach, relay};
+use ipfs_network::routers::gateway_url;
+use ipfs_network::swarm::{Contact, Route, Trust, identify, ip_of, punch, reach, relay};
 use ipfs_network::{SwarmKey, bitswap, dht};
 use pinfold_fuzz::fuzz_target;
 use prost::Message as _;
@@ -13,6 +14,7 @@ fn check(contact: &Contact) {
         assert!(Route::of(address).is_some());
         assert!(ip_of(address).is_none_or(pinfold_common::address::is_public), "{address}");
     }
+    contact.web.iter().for_each(|address| drop(gateway_url(&address.to_string())));
 }
 
 fuzz_target!(|data: &[u8]| {
@@ -36,6 +38,12 @@ fuzz_target!(|data: &[u8]| {
             introduction.addresses().for_each(|address| drop(Route::of(&address)));
         }
         b'r' => drop((relay::Hop::decode(bytes.clone()), relay::Stop::decode(bytes))),
+        b'p' => {
+            let Ok(message) = punch::Message::decode(bytes) else { return };
+            for socket in message.sockets(Trust::OnlyPublic) {
+                assert!(pinfold_common::address::is_public(socket.ip()), "{socket}");
+            }
+        }
         b'n' => drop(reach::Message::decode(bytes)),
         b'a' => {
             let addresses: Vec<_> =

@@ -43,6 +43,7 @@ pub const TEXTS: &[(&str, &str)] = &[
     ("pinfold_ipfs_up", "Whether the IPFS node of this peer responds"),
     ("pinfold_network_announced_keys_total", "Keys that this peer has announced in the DHT since the start"),
     ("pinfold_network_connections", "Number of IPFS nodes that the embedded node is connected to"),
+    ("pinfold_network_hole_punches_total", "Rounds of hole punches since the start, by their result"),
     ("pinfold_network_received_bytes_total", "Bytes received over libp2p since the start"),
     ("pinfold_network_sent_bytes_total", "Bytes sent over libp2p since the start"),
     ("pinfold_network_served_blocks_total", "Blocks sent over bitswap since the start"),

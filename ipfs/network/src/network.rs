@@ -12,7 +12,7 @@ use pinfold_base::shutdown::Shutdown;
 use pinfold_base::worker::Worker;
 use pinfold_base::{Cid, Error, Result};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::announce::Announcer;
 use crate::bitswap::{self, Bitswap, Budget, Fetcher, Readers, Search, Server};
@@ -20,8 +20,9 @@ use crate::dht::Dht;
 use crate::exchange::{BlockExchange, Providers};
 use crate::presence::{Findability, Presence};
 use crate::swarm::identify::{self, IDENTIFY};
+use crate::swarm::punch::DCUTR;
 use crate::swarm::relay::STOP;
-use crate::swarm::{Contact, Hold, Incoming, PING, Swarm, Trust};
+use crate::swarm::{Contact, Hold, Incoming, PING, Swarm, Trust, reach};
 use crate::{Content, Mode, NetworkConfig};
 
 const SERVERS_FILE: &str = "servers.txt";
@@ -33,6 +34,9 @@ const TIDY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The DHT servers and the readers are saved once in this many `TIDY_INTERVAL`s.
 const ROUNDS_PER_SAVE: u64 = 60;
+
+/// Minimum time between two checks whether a node that only fetches can be dialed.
+const PORT_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum number of origins of a pin that are dialed.
 const MAX_ORIGINS: usize = 10;
@@ -53,12 +57,13 @@ struct Inner {
     /// Only a public node has these two.
     announcer: Option<Announcer>,
     presence: Option<Presence>,
+    port_checked_at: Mutex<Option<Instant>>,
     shutdown: Shutdown,
 }
 
 impl Network {
     /// The protocols that the node answers.
-    pub const PROTOCOLS: [&str; 5] = [bitswap::PROTOCOLS[0], bitswap::PROTOCOLS[1], IDENTIFY, PING, STOP];
+    pub const PROTOCOLS: [&str; 6] = [bitswap::PROTOCOLS[0], bitswap::PROTOCOLS[1], IDENTIFY, PING, STOP, DCUTR];
 
     /// Opens the ports, but contacts nobody. `providers` asks the delegated routers, and learns of the gateways that
     /// the DHT names.
@@ -106,6 +111,7 @@ impl Network {
             budget,
             announcer,
             presence,
+            port_checked_at: Mutex::default(),
             shutdown,
         })))
     }
@@ -235,6 +241,10 @@ impl Inner {
                     self.bitswap.greet(connection.peer).await
                 }
                 STOP => self.swarm.accept_relayed(&connection, stream, self.config.trust_in_strangers).await,
+                DCUTR => {
+                    self.check_port_if_due();
+                    self.swarm.answer_punch(&connection, stream, self.config.trust_in_strangers).await
+                }
                 PING => identify::answer_pings(stream).await,
                 _ => self.bitswap.receive(&connection, stream).await,
             }
@@ -244,6 +254,20 @@ impl Inner {
         {
             tracing::trace!(peer = %connection.peer, %error, "a stream has failed");
         }
+    }
+
+    /// A node that only fetches contacts nobody without need, so it checks its port when another node has to punch a hole.
+    fn check_port_if_due(&self) {
+        let mut checked_at = self.port_checked_at.lock();
+        let is_due = checked_at.is_none_or(|at| at.elapsed() >= PORT_CHECK_INTERVAL);
+        if !is_due || self.presence.is_some() || !self.swarm.addresses.has_outside_port() {
+            return;
+        }
+        *checked_at = Some(Instant::now());
+        let swarm = self.swarm.clone();
+        self.swarm.spawn(async move {
+            reach::check(&swarm, &swarm.connections()).await;
+        });
     }
 
     async fn tidy(&self, content: &dyn Content) {

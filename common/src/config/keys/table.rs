@@ -467,7 +467,7 @@ pub const KEYS: &[Key] = keys! {
     /// `ctl mirror` turns this on for a new mirror.
     "ipfs.embedded.use_upnp", Bool, "false", Hidden;
     /// If a public node is unreachable from outside, it accepts connections through two relays, and then dials each
-    /// caller directly. `ctl init` and `ctl up` turn this on.
+    /// caller directly, or punches a hole. `ctl init` and `ctl up` turn this on.
     "ipfs.embedded.use_relays", Bool, "false", Hidden;
     /// Nodes that this node contacts first to join the DHT. Each address ends in `/p2p/<peer ID>`.
     "ipfs.embedded.bootstrap", Multiaddrs, "[\

@@ -10,7 +10,7 @@ use multiaddr::Multiaddr;
 use pinfold_base::address::is_public;
 use pinfold_base::{Cid, PeerId};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::NetworkConfig;
 use crate::dht::Dht;
@@ -34,10 +34,6 @@ const PARALLEL_LOOK_UPS: usize = 8;
 
 /// All searches together may take one in this many connections for their dials.
 const DIAL_SHARE: usize = 4;
-
-/// Time that a node behind a relay gets to dial back.
-const DIAL_BACK_DEADLINE: Duration = Duration::from_secs(10);
-const DIAL_BACK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub struct Search {
     swarm: Arc<Swarm>,
@@ -70,7 +66,7 @@ struct Tally {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Reached,
-    /// The node was reached through a relay, and has not dialed back.
+    /// The node was reached through a relay, and has neither dialed back nor punched a hole.
     BehindNat,
     OtherTransports,
     Failed,
@@ -104,7 +100,10 @@ impl Tally {
             );
         }
         if !self.behind_nat.is_empty() {
-            text += &format!(" ({} behind NAT could not dial back; see `ctl doctor`)", self.behind_nat.len());
+            text += &format!(
+                " ({} behind NAT could neither dial back nor punch a hole; see `ctl doctor`)",
+                self.behind_nat.len()
+            );
         }
         report.texts.push(text);
         report.reached.extend(self.reached);
@@ -252,7 +251,7 @@ impl Search {
 
     /// Dials a node, so that it is asked for blocks.
     pub async fn dial(&self, contact: &Contact) -> bool {
-        // A node behind NAT dials back only once for each connection through its relay.
+        // A node behind NAT dials back and punches only once for each connection through its relay.
         if let Some(relayed) =
             self.swarm.connection(&contact.peer).filter(|known| known.is_relayed() && !known.is_incoming)
             && !contact.addresses.is_empty()
@@ -294,14 +293,11 @@ impl Search {
         self.try_addresses(&found).await
     }
 
-    /// Waits until a node that was reached through a relay has dialed back.
+    /// Waits until a node that was reached through a relay is connected directly.
     async fn direct_connection(&self, peer: &PeerId) -> Outcome {
-        let _hold = self.swarm.connection(peer).map(|connection| connection.hold());
-        let dialed_back = timeout(DIAL_BACK_DEADLINE, async {
-            while self.swarm.connection(peer).is_some_and(|connection| connection.is_relayed()) {
-                sleep(DIAL_BACK_INTERVAL).await;
-            }
-        });
-        if dialed_back.await.is_ok() { Outcome::Reached } else { Outcome::BehindNat }
+        match self.swarm.connection(peer) {
+            Some(relayed) if relayed.is_relayed() && !self.swarm.becomes_direct(&relayed).await => Outcome::BehindNat,
+            Some(_) | None => Outcome::Reached,
+        }
     }
 }

@@ -80,7 +80,7 @@ pub async fn keep(swarm: &Arc<Swarm>, dht: &Dht, mut is_needed: watch::Receiver<
         let addresses: Vec<_> = reservations.iter().map(|known| relay::address_through(&known.relay)).collect();
         if swarm.addresses.relayed().is_empty() && !addresses.is_empty() {
             tracing::info!(
-                "this node cannot be reached, so it listens at relays, and dials back whoever comes through them"
+                "this node cannot be reached, so it listens at relays, and connects directly to whoever comes through them"
             );
         }
         swarm.addresses.set_relayed(addresses);

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -11,7 +12,7 @@ use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use multiaddr::{Multiaddr, Protocol};
 use multistream_select::{Negotiated, Version, dialer_select_proto, listener_select_proto};
 use pinfold_base::PeerId;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::handshake::{Muxer, Secured};
@@ -41,10 +42,29 @@ pub type Stream = Negotiated<yamux::Stream>;
 
 type Opening = oneshot::Sender<yamux::Stream>;
 
+/// How a connection came about.
+pub(super) struct Way {
+    pub address: Multiaddr,
+    pub is_incoming: bool,
+    pub local_port: Option<u16>,
+}
+
+impl Way {
+    pub fn incoming(address: Multiaddr) -> Way {
+        Way { address, is_incoming: true, local_port: None }
+    }
+}
+
 pub struct Connection {
     pub peer: PeerId,
     pub address: Multiaddr,
     pub is_incoming: bool,
+    /// The port from which this node has dialed, unless the connection is incoming or relayed.
+    pub(super) local_port: Option<u16>,
+    /// This end of the connection, as the other node sees it.
+    pub(super) outside: OnceCell<SocketAddr>,
+    /// Number of rounds of a hole punch that the other node has begun.
+    pub(super) punch_rounds: watch::Sender<u32>,
     pub(super) slot: Slot,
     pub(super) silence: Silence,
     /// Whether the node may have content, and is not just a server of the DHT or a relay.
@@ -75,15 +95,24 @@ impl Connection {
     /// Returns the connection, and the task that has to run for it.
     pub(super) fn new(
         Secured { peer, muxer, silence }: Secured,
-        address: Multiaddr,
-        is_incoming: bool,
+        Way { address, is_incoming, local_port }: Way,
         slot: Slot,
         streams: mpsc::Sender<Incoming>,
     ) -> (Arc<Connection>, impl Future<Output = ()>) {
         let (openings, requests) = mpsc::channel(1);
         slot.touch();
-        let is_source = AtomicBool::new(is_incoming);
-        let connection = Arc::new(Connection { peer, address, is_incoming, slot, silence, is_source, openings });
+        let connection = Arc::new(Connection {
+            peer,
+            address,
+            is_incoming,
+            local_port,
+            outside: OnceCell::new(),
+            punch_rounds: watch::Sender::new(0),
+            slot,
+            silence,
+            is_source: AtomicBool::new(is_incoming),
+            openings,
+        });
         let driven = connection.clone();
         let task = async move {
             let driving = async {

@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use multiaddr::Multiaddr;
 use pinfold_base::PeerId;
+use pinfold_base::address::is_public;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-use yamux::Mode;
 
 use super::address::Transport;
+use super::connection::Way;
+use super::handshake::Role;
 use super::slots::Slot;
-use super::socket::{Pipe, Socket};
+use super::socket::{Pipe, Socket, bind_to_dial};
 use super::{Connection, Contact, Hold, Route, Swarm, Trust, identify, relay, websocket};
 use crate::wire::{invalid, within};
 
@@ -29,9 +30,6 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// answer a ping.
 const DOUBT_AFTER: Duration = Duration::from_secs(2);
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
-
-/// Timeout for asking a relay for this node's address.
-const OBSERVE_DEADLINE: Duration = Duration::from_secs(3);
 
 type Attempt<'a> = BoxFuture<'a, Option<Arc<Connection>>>;
 
@@ -97,7 +95,7 @@ impl Swarm {
     pub(super) async fn leads_here(&self, socket: SocketAddr) -> bool {
         let dialing = within(DIAL_DEADLINE, async {
             let pipe = Socket::new(TcpStream::connect(socket).await?, self.traffic.clone())?.into_pipe();
-            self.handshake.run(pipe, Mode::Client).await
+            self.handshake.run(pipe, Role::Client).await
         });
         dialing.await.is_ok_and(|secured| secured.peer == self.own)
     }
@@ -117,16 +115,17 @@ impl Swarm {
             None => self.dial_directly(relay, route, trust).await?,
         };
         let hold = relay.hold();
-        // The other node is behind NAT, and will dial back if it is told where.
-        if self.addresses.public().is_empty()
-            && let Ok(Ok(ip)) = timeout(OBSERVE_DEADLINE, identify::observed_ip(&relay)).await
+        // The other node is behind NAT. It will dial back if it is told where, or else punch a hole.
+        if let Some(outside) = identify::outside_socket(&relay).await
+            && is_public(outside.ip())
+            && self.addresses.public().is_empty()
         {
-            self.addresses.guess(ip);
+            self.addresses.guess(outside.ip());
         }
         let slot = self.slots.take(None, &self.shutdown)?;
-        let address = relay::address_through(&relay);
+        let way = Way { address: relay::address_through(&relay), is_incoming: false, local_port: None };
         let pipe = async { Ok(Box::new(relay::connect(&relay, peer).await?) as Pipe) };
-        self.establish(peer, address, pipe, slot, Some(hold)).await
+        self.establish(peer, way, pipe, slot, Some(hold)).await
     }
 
     async fn dial_directly(self: &Arc<Self>, peer: PeerId, route: Route, trust: Trust) -> Option<Arc<Connection>> {
@@ -142,28 +141,32 @@ impl Swarm {
         transport: Transport,
     ) -> Option<Arc<Connection>> {
         let slot = self.slots.take(None, &self.shutdown)?;
+        let bound = bind_to_dial(socket, 0).inspect_err(|error| tracing::debug!(%error, "cannot dial")).ok()?;
+        let local_port = bound.local_addr().ok().map(|local| local.port());
+        let way = Way { address: transport.at(socket), is_incoming: false, local_port };
         let pipe = async {
-            let tcp = Socket::new(TcpStream::connect(socket).await?, self.traffic.clone())?;
+            let tcp = Socket::new(bound.connect(socket).await?, self.traffic.clone())?;
             websocket::upgrade(tcp, &transport, socket.port()).await
         };
-        self.establish(peer, transport.at(socket), pipe, slot, None).await
+        self.establish(peer, way, pipe, slot, None).await
     }
 
     async fn establish(
         self: &Arc<Self>,
         peer: PeerId,
-        address: Multiaddr,
+        way: Way,
         pipe: impl Future<Output = io::Result<Pipe>>,
         slot: Slot,
         relay: Option<Hold>,
     ) -> Option<Arc<Connection>> {
         let _hold = slot.hold();
+        let address = way.address.clone();
         let established = async {
-            let secured = self.handshake.run(pipe.await?, Mode::Client).await?;
+            let secured = self.handshake.run(pipe.await?, Role::Client).await?;
             if secured.peer != peer {
                 return Err(invalid("another node has this address"));
             }
-            self.add(secured, address.clone(), false, slot, relay)
+            self.add(secured, way, slot, relay)
         };
         established.await.inspect_err(|error| tracing::trace!(%peer, %address, %error, "cannot connect")).ok()
     }

@@ -1,6 +1,7 @@
 //! Turns a pipe into a libp2p connection: the cipher of a private swarm, then Noise, then yamux.
 
 use std::io;
+use std::time::Duration;
 
 use libp2p_core::upgrade::{InboundConnectionUpgrade as _, OutboundConnectionUpgrade as _};
 use libp2p_identity::Keypair;
@@ -9,6 +10,7 @@ use multistream_select::{Version, dialer_select_proto, listener_select_proto};
 use pinfold_base::PeerId;
 use yamux::{DEFAULT_CREDIT, Mode};
 
+use super::role;
 use super::silence::Silence;
 use super::socket::Pipe;
 use crate::SwarmKey;
@@ -35,6 +37,17 @@ pub struct Secured {
     pub silence: Silence,
 }
 
+/// The part that this node takes in a handshake.
+#[derive(Clone, Copy)]
+pub enum Role {
+    Client,
+    Server,
+    /// The server if the other node begins within this time, and otherwise the client.
+    Undecided {
+        patience: Duration,
+    },
+}
+
 pub struct Handshake {
     noise: libp2p_noise::Config,
     swarm_key: Option<SwarmKey>,
@@ -45,11 +58,16 @@ impl Handshake {
         Ok(Handshake { noise: libp2p_noise::Config::new(key).map_err(io::Error::other)?, swarm_key })
     }
 
-    pub async fn run(&self, pipe: Pipe, mode: Mode) -> io::Result<Secured> {
+    pub async fn run(&self, pipe: Pipe, role: Role) -> io::Result<Secured> {
         let (silence, mut pipe) = Silence::of(pipe);
         if let Some(SwarmKey(key)) = self.swarm_key {
             pipe = Box::new(PnetConfig::new(key).handshake(pipe).await.map_err(io::Error::other)?);
         }
+        let (mode, pipe) = match role {
+            Role::Client => (Mode::Client, pipe),
+            Role::Server => (Mode::Server, pipe),
+            Role::Undecided { patience } => role::choose(pipe, patience).await?,
+        };
         let pipe = agree(pipe, NOISE, mode).await?;
         let secured = match mode {
             Mode::Client => self.noise.clone().upgrade_outbound(pipe, NOISE),

@@ -1,11 +1,11 @@
 //! The protocols with which nodes introduce themselves, and check that a connection works.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
-use multiaddr::Multiaddr;
+use multiaddr::{Multiaddr, Protocol};
 use pinfold_base::address::is_public;
 
 use super::connection::PING_BYTES;
@@ -26,6 +26,9 @@ const ECHO_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Timeout for a message, and for the next ping.
 const DEADLINE: Duration = Duration::from_secs(30);
+
+/// Timeout for asking how a connection looks from outside, while a dial waits.
+const OBSERVE_DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Introduction {
@@ -87,6 +90,18 @@ pub async fn ask(connection: &Connection) -> io::Result<Introduction> {
 pub(super) async fn observed_ip(connection: &Connection) -> io::Result<IpAddr> {
     let observed = ask(connection).await?.observed()?;
     ip_of(&observed).filter(|ip| is_public(*ip)).ok_or_else(|| invalid("the node sees no public address"))
+}
+
+/// This end of a connection, as the other node sees it. The node is asked only once.
+pub(super) async fn outside_socket(connection: &Connection) -> Option<SocketAddr> {
+    let asking = connection.outside.get_or_try_init(async || {
+        let observed = ask(connection).await?.observed()?;
+        match (ip_of(&observed), observed.iter().nth(1)) {
+            (Some(ip), Some(Protocol::Tcp(port))) => Ok(SocketAddr::new(ip.to_canonical(), port)),
+            _ => Err(invalid("the node sees no TCP address")),
+        }
+    });
+    within(OBSERVE_DEADLINE, asking).await.ok().copied()
 }
 
 pub(crate) async fn answer_pings(mut stream: Stream) -> io::Result<()> {

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
-use yamux::Mode;
 
 use super::address::tcp_address;
+use super::connection::Way;
+use super::handshake::Role;
 use super::slots::Slot;
 use super::{Addresses, Swarm, socket};
 use crate::NetworkConfig;
@@ -76,8 +77,8 @@ impl Swarm {
 
     async fn accept(self: &Arc<Self>, tcp: TcpStream, from: SocketAddr, slot: Slot) -> io::Result<()> {
         let pipe = socket::Socket::new(tcp, self.traffic.clone())?.into_pipe();
-        let secured = self.handshake.run(pipe, Mode::Server).await?;
-        self.add(secured, tcp_address(from.ip(), from.port()), true, slot, None)?;
+        let secured = self.handshake.run(pipe, Role::Server).await?;
+        self.add(secured, Way::incoming(tcp_address(from.ip(), from.port())), slot, None)?;
         self.addresses.outside.lock().accepted(from.ip(), Instant::now());
         Ok(())
     }

@@ -8,9 +8,11 @@ pub mod identify;
 mod listen;
 mod outside;
 mod own;
+pub mod punch;
 pub mod reach;
 pub mod relay;
 mod resolve;
+mod role;
 mod silence;
 mod slots;
 mod socket;
@@ -22,12 +24,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use libp2p_identity::{Keypair, PublicKey};
-use multiaddr::Multiaddr;
 use parking_lot::Mutex;
 use pinfold_base::PeerId;
 use pinfold_base::shutdown::Shutdown;
 use tokio::sync::mpsc;
 
+use self::connection::Way;
 use self::handshake::{Handshake, Secured};
 use self::resolve::Resolver;
 use self::slots::{Slot, Slots};
@@ -128,8 +130,7 @@ impl Swarm {
     fn add(
         self: &Arc<Self>,
         secured: Secured,
-        address: Multiaddr,
-        is_incoming: bool,
+        way: Way,
         slot: Slot,
         relay: Option<Hold>,
     ) -> io::Result<Arc<Connection>> {
@@ -138,7 +139,7 @@ impl Swarm {
         if peer == self.own {
             return Err(invalid("this is the node's own address"));
         }
-        let (connection, task) = Connection::new(secured, address, is_incoming, slot, self.streams.clone());
+        let (connection, task) = Connection::new(secured, way, slot, self.streams.clone());
         self.connections.lock().entry(peer).or_default().push(connection.clone());
         let swarm = self.clone();
         tokio::spawn(async move {

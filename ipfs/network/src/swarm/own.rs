@@ -121,6 +121,11 @@ impl Addresses {
         self.mapped_port().or(self.listening.first().map(SocketAddr::port))
     }
 
+    /// Whether connections from other machines can arrive, directly or through a proxy at a configured address.
+    pub fn has_outside_port(&self) -> bool {
+        !self.configured.is_empty() || self.listening.iter().any(|socket| !socket.ip().is_loopback())
+    }
+
     /// Everything that strangers are told.
     pub fn announced(&self) -> Vec<Multiaddr> {
         self.up_to(Scope::Internet)
@@ -135,8 +140,10 @@ impl Addresses {
     /// The addresses that are of use to the node at the other end of a connection.
     pub fn seen_from(&self, connection: &Connection) -> Vec<Multiaddr> {
         let mut addresses = self.up_to(scope(&connection.address));
-        // A node behind a relay has no better way than to try.
+        // A node behind a relay tries this address before it punches a hole, which costs seconds if the port is closed.
         if connection.is_relayed()
+            && self.has_outside_port()
+            && !self.is_cut_off()
             && let Some((ip, port)) = self.guessed.lock().zip(self.outside_port())
         {
             addresses.push(tcp_address(ip, port));

@@ -1,15 +1,18 @@
 //! Both ends of a connection through a relay (circuit relay v2). Relays carry little data, so such a connection only
-//! introduces two nodes: the one behind NAT answers it by dialing back directly.
+//! introduces two nodes: the one behind NAT answers it by dialing back directly, or by punching a hole.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::maybe_done;
 use multiaddr::{Multiaddr, Protocol};
 use pinfold_base::PeerId;
 use pinfold_base::time::Timestamp;
-use yamux::Mode;
+use tokio::time::timeout;
 
+use super::connection::Way;
+use super::handshake::Role;
 use super::listen::HANDSHAKE_DEADLINE;
 use super::{Connection, Contact, Stream, Swarm, Trust, identify, ip_of};
 use crate::wire::{self, invalid, within};
@@ -18,6 +21,9 @@ const HOP: &str = "/libp2p/circuit/relay/0.2.0/hop";
 pub const STOP: &str = "/libp2p/circuit/relay/0.2.0/stop";
 const MAX_MESSAGE_BYTES: usize = 8 * 1024;
 const DEADLINE: Duration = Duration::from_secs(10);
+
+/// Time that a direct dial gets before a hole punch begins beside it.
+const DIAL_BACK_HEAD_START: Duration = Duration::from_secs(2);
 
 /// The kinds of requests to a relay.
 const RESERVE: i32 = 0;
@@ -92,7 +98,7 @@ pub(crate) async fn reserve(relay: &Connection) -> io::Result<Duration> {
 }
 
 impl Swarm {
-    /// Accepts a node that a relay passes on, and dials it back at the addresses that `trust` permits.
+    /// Accepts a node that a relay passes on, and connects to it directly at the addresses that `trust` permits.
     pub(crate) async fn accept_relayed(
         self: &Arc<Self>,
         relay: &Connection,
@@ -107,13 +113,25 @@ impl Swarm {
         let accepting = within(HANDSHAKE_DEADLINE, async {
             wire::read::<Stop>(&mut stream, MAX_MESSAGE_BYTES).await?;
             wire::write(&mut stream, &Stop { kind: Some(STOP_STATUS), status: Some(OK) }).await?;
-            self.handshake.run(Box::new(stream), Mode::Server).await
+            self.handshake.run(Box::new(stream), Role::Server).await
         });
-        let visitor = self.add(accepting.await?, address, true, slot, Some(relay.hold()))?;
+        let visitor = self.add(accepting.await?, Way::incoming(address), slot, Some(relay.hold()))?;
 
         let _hold = visitor.hold();
         let contact = Contact::new(visitor.peer, identify::ask(&visitor).await?.addresses(), trust);
-        self.dial_back(contact).await.ok_or(io::ErrorKind::HostUnreachable)?.mark_as_source();
+        let mut dialing = std::pin::pin!(maybe_done(self.dial_back(contact)));
+        // The dial goes on if it takes longer.
+        let _ = timeout(DIAL_BACK_HEAD_START, &mut dialing).await;
+        let dialed = async {
+            dialing.as_mut().await;
+            dialing.take_output().flatten()
+        };
+        tokio::select! {
+            biased;
+            Some(direct) = dialed => direct.mark_as_source(),
+            Ok(()) = self.begin_punch(&visitor, trust) => {}
+            else => return Err(io::ErrorKind::HostUnreachable.into()),
+        }
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! TCP connections in the form that libp2p's libraries take, and the bytes that they have carried.
 
 use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +12,7 @@ use futures::io::BufReader;
 use futures::{AsyncRead, AsyncWrite};
 use parking_lot::Mutex;
 use tokio::io::ReadBuf;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
@@ -56,6 +57,18 @@ impl Meter {
 pub struct Traffic {
     pub received: Meter,
     pub sent: Meter,
+}
+
+/// Returns a socket for a dial from a port, or from any port if that is 0. A hole punch can later dial from the same port.
+/// Unlike `SO_REUSEPORT`, this shares no port on which a program listens.
+pub fn bind_to_dial(target: SocketAddr, port: u16) -> io::Result<TcpSocket> {
+    let (socket, any) = match target {
+        SocketAddr::V4(_) => (TcpSocket::new_v4()?, IpAddr::from(Ipv4Addr::UNSPECIFIED)),
+        SocketAddr::V6(_) => (TcpSocket::new_v6()?, IpAddr::from(Ipv6Addr::UNSPECIFIED)),
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(SocketAddr::new(any, port))?;
+    Ok(socket)
 }
 
 /// A TCP connection that counts its bytes. The libraries of libp2p and those for WebSocket use different traits.
