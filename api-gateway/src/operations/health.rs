@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::program::readiness::monitor_problem;
 use pinfold_common::program::systemd;
 use pinfold_common::rpc::channel::call;
@@ -16,7 +17,8 @@ use pinfold_proto::api::health_reply::Service as ServiceHealth;
 use pinfold_proto::connector::NodeStatusCall;
 use pinfold_proto::consensus::{ListBackupsCall, ReplicationCall};
 use pinfold_proto::monitor::{Alert, AlertsCall, LatestMetricsCall, MetricNamesCall, VerdictsCall};
-use pinfold_proto::types::{Backup, Metric};
+use pinfold_proto::types::{Backup, Metric, NetworkStep, NetworkTrialCall};
+use tonic::Streaming;
 
 use super::{Operations, Permission, audit};
 use crate::auth::User;
@@ -88,6 +90,15 @@ impl Operations {
     pub async fn diagnose(&self, user: &User) -> Result<Report> {
         user.require(Permission::Read)?;
         self.doctor.examine().await
+    }
+
+    /// Lets this peer's embedded node try the IPFS network.
+    pub async fn try_network(&self, user: &User, request: NetworkTrialCall) -> Result<Streaming<NetworkStep>> {
+        user.require(Permission::Admin)?;
+        if !request.cid.is_empty() && self.is_secret(&cid_from_bytes(&request.cid)?).await? {
+            return Err(Error::rejected("this CID is private, so no other node is asked for it"));
+        }
+        call("try the IPFS network", READ_DEADLINE, self.cluster.node().try_network(request)).await
     }
 
     pub async fn metric_names(&self, user: &User) -> Result<Vec<String>> {

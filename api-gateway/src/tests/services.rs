@@ -410,6 +410,11 @@ impl Tracker for Connector {
 #[tonic::async_trait]
 impl Node for Connector {
     type ForwardStream = Stream<connector::ForwardReply>;
+    type TryNetworkStream = Stream<types::NetworkStep>;
+
+    async fn try_network(&self, _: Request<types::NetworkTrialCall>) -> Answer<Self::TryNetworkStream> {
+        Ok(Response::new(stream::empty().boxed()))
+    }
 
     async fn status(&self, _: Request<connector::NodeStatusCall>) -> Answer<connector::NodeStatusReply> {
         let ready = true;

@@ -127,7 +127,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Config(Config::Check) => config::check::run(&global).await,
         Command::Join(arguments) => join::run(&global, arguments),
         Command::Rejoin(arguments) => rejoin::run(&global, arguments).await,
-        Command::Doctor => doctor::run(&global).await,
+        Command::Doctor(arguments) => doctor::run(&global, arguments).await,
         Command::Debug(Debug::Bundle(arguments)) => debug::bundle(&global, arguments).await,
         Command::Install(command) => install::run(command),
         Command::Migrate(arguments) => migrate::run(&global, &arguments).await,

@@ -98,7 +98,7 @@ impl Cli {
             config: matches.value_source("config") == Some(ValueSource::CommandLine),
         };
         // `doctor` examines only one peer. If both --config and PINFOLD_HOST name one, --config takes precedence.
-        if matches!(cli.command, Command::Doctor)
+        if matches!(cli.command, Command::Doctor(_))
             && cli.global.given.config
             && matches.value_source("host") == Some(ValueSource::EnvVariable)
         {
@@ -192,7 +192,7 @@ pub enum Command {
     ///
     /// By default, examines the local peer, even if it is stopped. With --host, examines the running peer at that
     /// address. The exit code is 1 if a problem needs action.
-    Doctor,
+    Doctor(super::doctor::Examine),
     /// Collect information for a bug report
     #[command(subcommand)]
     Debug(Debug),

@@ -21,11 +21,14 @@ use pinfold_proto::connector::{
     NodeIdentity, NodeStatusCall, NodeStatusReply, ResolveCall, ResolveReply, SwarmCall, SwarmConnection, SwarmReply,
     forward_call, forward_reply,
 };
-use pinfold_proto::types::{KeyValue, Providers, Resolution};
+use pinfold_proto::types::{KeyValue, NetworkStep, NetworkTrialCall, Providers, Resolution};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
 use crate::error::ConnectorError;
+use crate::network::trial::Trial;
 use crate::node::{ForwardedCall, NodeError};
 use crate::privacy;
 use crate::providers;
@@ -44,6 +47,7 @@ impl NodeService {
 #[tonic::async_trait]
 impl Node for NodeService {
     type ForwardStream = BoxStream<'static, Result<ForwardReply, Status>>;
+    type TryNetworkStream = BoxStream<'static, Result<NetworkStep, Status>>;
 
     /// Returns the result of the last health probe, without a call to the node.
     async fn status(&self, _: Request<NodeStatusCall>) -> Result<Response<NodeStatusReply>, Status> {
@@ -98,6 +102,25 @@ impl Node for NodeService {
             received_per_second: received.per_second(),
             sent_per_second: sent.per_second(),
         }))
+    }
+
+    async fn try_network(
+        &self,
+        request: Request<NetworkTrialCall>,
+    ) -> Result<Response<Self::TryNetworkStream>, Status> {
+        let Some(node) = self.0.node.embedded().cloned() else {
+            return Err(
+                Error::rejected("this peer uses Kubo, which has its own connections; try `ipfs swarm peers`").into()
+            );
+        };
+        let cid =
+            Some(&request.get_ref().cid).filter(|cid| !cid.is_empty()).map(|cid| cid_from_bytes(cid)).transpose()?;
+        let (steps, ended) = mpsc::channel(1);
+        let trial = Trial { node, routers: self.0.routers.clone(), cid, steps };
+        // The trial is part of the stream, so it ends with the call.
+        let running = stream::once(async move { trial.run().await });
+        let failure = running.filter_map(async |outcome| outcome.err().map(|error| Err(error.into())));
+        Ok(Response::new(stream::select(ReceiverStream::new(ended).map(Ok), failure).boxed()))
     }
 
     async fn dial(&self, request: Request<DialCall>) -> Result<Response<DialReply>, Status> {

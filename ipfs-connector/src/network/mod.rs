@@ -5,6 +5,7 @@ pub mod config;
 mod duties;
 mod members;
 mod pacing;
+pub mod trial;
 mod web_address;
 
 use std::collections::{HashMap, HashSet};

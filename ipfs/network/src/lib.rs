@@ -29,4 +29,4 @@ pub use content::Content;
 pub use error::{FetchError, Result};
 pub use ipfs_ipns as ipns;
 pub use network::Network;
-pub use presence::Findability;
+pub use presence::{ClosestServers, Findability};

@@ -18,7 +18,7 @@ use crate::announce::Announcer;
 use crate::bitswap::{self, Bitswap, Budget, Fetcher, Readers, Search, Server};
 use crate::dht::Dht;
 use crate::exchange::{BlockExchange, Providers};
-use crate::presence::{Findability, Presence};
+use crate::presence::{ClosestServers, Findability, Presence};
 use crate::swarm::identify::{self, IDENTIFY};
 use crate::swarm::punch::DCUTR;
 use crate::swarm::relay::STOP;
@@ -178,6 +178,19 @@ impl Network {
     /// Whether the node knows a way into a DHT.
     pub fn has_dht(&self) -> bool {
         self.known_servers() > 0 || !self.0.config.bootstrap.is_empty()
+    }
+
+    /// Dials all bootstrap nodes, and returns for each whether it has answered.
+    pub async fn dial_bootstrap_nodes(&self) -> Vec<bool> {
+        let nodes = Contact::group(&self.0.config.bootstrap, Trust::AlsoPrivate);
+        let dials = futures::future::join_all(nodes.iter().map(|node| self.0.swarm.connect(node))).await;
+        dials.iter().map(Option::is_some).collect()
+    }
+
+    /// Looks up this node's own ID in the DHT.
+    pub async fn closest_servers(&self) -> crate::Result<ClosestServers<'_>> {
+        let (servers, outcome) = ClosestServers::find(&self.0.swarm, &self.0.dht, &Network::PROTOCOLS).await;
+        outcome.map(|()| servers)
     }
 
     pub(crate) fn dht(&self) -> &Dht {

@@ -46,7 +46,7 @@ use ipfs_blockstore::now;
 use ipfs_blockstore::recent::RecentBlocks;
 use ipfs_blockstore::store::{Enqueued, OpenHold, Options, Store, Usage};
 
-use ipfs_network::exchange::{BlockExchange, Gateways};
+use ipfs_network::exchange::{BlockExchange, Gateways, Want};
 use ipfs_unixfs::content::check_in_background;
 use ipfs_unixfs::{Verified, inline_data};
 use multiaddr::Protocol;
@@ -369,6 +369,11 @@ impl EmbeddedNode {
     /// `None` if libp2p is off. The owner of the node has to [run](Network::run) it.
     pub fn network(&self) -> Option<&Network> {
         self.0.network.as_ref()
+    }
+
+    /// Fetches a block from outside of the cluster as a pin would, even if the node has it. The block is not stored.
+    pub async fn fetch_from_outside(&self, cid: Cid, deadline: Duration) -> Result<Verified> {
+        self.0.outside.read_once(Want { cid, root: cid }, deadline).await
     }
 
     pub fn warning(&self) -> Option<String> {

@@ -23,6 +23,7 @@ fn entrance_of<T>(request: &Request<T>) -> Entrance {
 #[tonic::async_trait]
 impl cluster_server::Cluster for ClusterApi {
     type PeersStream = BoxStream<'static, Result<api::PeerId, Status>>;
+    type TryNetworkStream = tonic::Streaming<types::NetworkStep>;
     type CollectGarbageStream = BoxStream<'static, Result<api::CollectGarbageReply, Status>>;
 
     async fn id(&self, request: Request<api::IdRequest>) -> Result<Response<api::PeerId>, Status> {
@@ -147,6 +148,13 @@ impl cluster_server::Cluster for ClusterApi {
         let Report { findings, peers } = self.0.diagnose(&user_of(&request)?).await?;
         let findings = findings.into_iter().map(api::Finding::from).collect();
         Ok(Response::new(api::DiagnoseReply { findings, peers }))
+    }
+
+    async fn try_network(
+        &self,
+        request: Request<types::NetworkTrialCall>,
+    ) -> Result<Response<Self::TryNetworkStream>, Status> {
+        Ok(Response::new(self.0.try_network(&user_of(&request)?, request.into_inner()).await?))
     }
 
     async fn graph(&self, request: Request<api::GraphRequest>) -> Result<Response<api::GraphReply>, Status> {

@@ -3,6 +3,7 @@
 //! relays.
 
 mod relays;
+mod servers;
 mod upnp;
 
 use std::net::SocketAddr;
@@ -10,21 +11,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use multiaddr::Multiaddr;
 use parking_lot::Mutex;
 use pinfold_base::backoff::Backoff;
 use pinfold_base::files::{PRIVATE, write_atomically};
 use pinfold_base::text;
-use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
+pub use self::servers::ClosestServers;
 use self::upnp::PortMapping;
 use crate::NetworkConfig;
 use crate::announce::Announcer;
-use crate::dht::{CLOSEST, Dht};
-use crate::swarm::{Connection, Contact, Hold, Swarm, identify, reach};
+use crate::dht::Dht;
+use crate::swarm::{Swarm, reach};
 
 /// First pause after the node has found no servers, or could not be dialed back.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
@@ -111,16 +111,12 @@ impl Presence {
         let mut backoff = Backoff::new(FIRST_PAUSE, VISIT_INTERVAL);
         let mut next_check = Instant::now();
         loop {
-            let found = self.dht.closest(self.swarm.own.to_bytes()).await;
-            let mut servers = found.map(|found| found.servers).unwrap_or_default();
-            servers.truncate(CLOSEST);
-            let connected = servers.iter().filter_map(|server| self.swarm.connection(&server.peer));
-            let _holds: Vec<Hold> = connected.map(|connection| connection.hold()).collect();
-
+            // `ctl doctor` reports if there are none.
+            let (servers, _) = ClosestServers::find(&self.swarm, &self.dht, self.protocols).await;
             if Instant::now() >= next_check {
                 self.find_way_in(&servers).await;
                 let is_settled = addresses.is_reachable() == Some(true) && !addresses.outside.lock().is_in_doubt();
-                if is_settled && !servers.is_empty() {
+                if is_settled && servers.count() > 0 {
                     backoff.reset();
                     next_check = Instant::now() + VISIT_INTERVAL;
                 } else {
@@ -142,28 +138,17 @@ impl Presence {
         }
     }
 
-    async fn connect(&self, servers: impl Iterator<Item = &Contact>) -> Vec<Arc<Connection>> {
-        let attempts: Vec<_> = servers.map(|server| self.swarm.connect(server)).collect();
-        join_all(attempts).await.into_iter().flatten().collect()
-    }
-
-    async fn check(&self, servers: &[Contact]) {
-        let mut connections = self.connect(servers.iter()).await;
-        connections.shuffle(&mut rand::rng());
-        reach::check(&self.swarm, &connections).await;
-    }
-
     /// Checks whether the node can be reached, and otherwise asks for help.
-    async fn find_way_in(&self, servers: &[Contact]) {
+    async fn find_way_in(&self, servers: &ClosestServers<'_>) {
         let addresses = &self.swarm.addresses;
         if addresses.mapped_port().is_some() {
             self.map_port().await;
         }
-        self.check(servers).await;
+        servers.check_port().await;
         if addresses.needs_help() && addresses.mapped_port().is_none() {
             self.map_port().await;
             if addresses.mapped_port().is_some() {
-                self.check(servers).await;
+                servers.check_port().await;
             }
         }
         self.needs_relays.send_replace(self.may_use_relays && addresses.needs_help());
@@ -195,25 +180,10 @@ impl Presence {
         let _ = tokio::task::spawn_blocking(save).await;
     }
 
-    /// Sends the addresses to the closest servers and to all other connected nodes, and asks the servers what they have.
-    async fn inform(&self, servers: &[Contact], addresses: &[Multiaddr]) {
-        self.connect(servers.iter()).await;
-        let connections = self.swarm.connections();
-        let mut pushes = Vec::new();
-        for connection in &connections {
-            pushes.push(async {
-                identify::push(&self.swarm, connection, self.protocols).await.map(|()| connection.peer)
-            });
-        }
-        let told: Vec<_> = join_all(pushes).await.into_iter().flatten().collect();
-
-        let mut questions = Vec::new();
-        for server in servers.iter().filter(|server| told.contains(&server.peer) && !addresses.is_empty()) {
-            questions.push(self.dht.has_own_address(server, addresses));
-        }
-        let informed_servers = join_all(questions).await.into_iter().filter(|is_informed| *is_informed).count();
+    async fn inform(&self, servers: &ClosestServers<'_>, addresses: &[Multiaddr]) {
+        let informed_servers = servers.inform(addresses).await;
         let mut findability = self.findability.lock();
-        findability.servers = servers.len();
+        findability.servers = servers.count();
         findability.informed_servers = informed_servers;
     }
 
@@ -227,7 +197,7 @@ impl Presence {
     }
 
     /// Waits until the outside address or the forwarded port has changed, or the network is back after an outage.
-    async fn moved(&self, servers: &[Contact]) {
+    async fn moved(&self, servers: &ClosestServers<'_>) {
         let mut is_offline = false;
         loop {
             sleep(MOVE_INTERVAL).await;
@@ -239,8 +209,7 @@ impl Presence {
                     return;
                 }
             }
-            let witnesses: Vec<&Contact> = servers.sample(&mut rand::rng(), WITNESSES).collect();
-            let connections = self.connect(witnesses.into_iter()).await;
+            let connections = servers.connect_to_some(WITNESSES).await;
             if connections.is_empty() {
                 is_offline = true;
             } else if is_offline || reach::has_moved(&self.swarm, &connections).await {

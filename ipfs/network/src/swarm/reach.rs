@@ -64,15 +64,17 @@ fn are_public(nodes: &[Arc<Connection>]) -> impl Iterator<Item = &Arc<Connection
     nodes.iter().filter(|node| !node.is_relayed() && ip_of(&node.address).is_some_and(is_public))
 }
 
-/// Asks some of the nodes to dial back, and records the result in the addresses of the swarm.
-pub(crate) async fn check(swarm: &Swarm, nodes: &[Arc<Connection>]) {
+/// Asks some of the nodes to dial back, and records the result in the addresses of the swarm. Returns `false` if that has
+/// shown nothing.
+pub(crate) async fn check(swarm: &Swarm, nodes: &[Arc<Connection>]) -> bool {
     // Others dial back only the address from which a node comes. A load balancer has another one.
     let configured = swarm.configured_sockets().await;
     let seen = if configured.is_empty() { Vec::new() } else { observed_ips(nodes).await };
     if !seen.is_empty() && configured.iter().all(|socket| !seen.contains(&socket.ip())) {
         let dials: Vec<_> = configured.iter().map(|socket| swarm.leads_here(*socket)).collect();
         let has_succeeded = futures::future::join_all(dials).await.contains(&true);
-        return swarm.addresses.outside.lock().checked_by_itself(&seen, has_succeeded, Instant::now());
+        swarm.addresses.outside.lock().checked_by_itself(&seen, has_succeeded, Instant::now());
+        return has_succeeded;
     }
 
     let started = Instant::now();
@@ -89,6 +91,7 @@ pub(crate) async fn check(swarm: &Swarm, nodes: &[Arc<Connection>]) {
 
     sleep(HANDSHAKE_TIME).await;
     swarm.addresses.outside.lock().checked(&answers, started);
+    !answers.is_empty()
 }
 
 /// Whether the nodes see this one at another address than at the last check. This costs them much less than a check.

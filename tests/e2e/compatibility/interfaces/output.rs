@@ -76,11 +76,12 @@ const COMMANDS: &[&str] = &[
     "backup restore BACKUPS ROOT",
     "usage",
     "workers pause collection --for 1h",
+    "doctor --network",
 ];
 /// Commands that are repeated until they print this text, because it comes from a metric or from the search index.
 const DELAYED: [(&str, &str); 2] = [("peers ls", "capacity"), ("usage", ":blog")];
 /// Commands whose exit code is not 0, or depends on the machine.
-const MAY_FAIL: [&str; 2] = ["pin ls NEXT", "doctor"];
+const MAY_FAIL: [&str; 3] = ["pin ls NEXT", "doctor", "doctor --network"];
 /// Commands that need a user.
 const WITH_USER: [&str; 3] = ["user ls", "token create --role read --name a", "token ls"];
 

@@ -3,6 +3,8 @@
 //! For a peer on this machine, the command uses the peer's certificate instead of API credentials, and also works if
 //! the peer is stopped. With `--host`, the command asks the running peer at that address to examine itself.
 
+mod network;
+
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -17,7 +19,21 @@ use crate::client::{Client, Failure, Outcome};
 use crate::local::{self, Programs};
 use crate::output;
 
-pub async fn run(global: &Global) -> Outcome {
+#[derive(Clone, Debug, clap::Args)]
+pub struct Examine {
+    /// Instead, try the IPFS network with the running peer: join the DHT, fetch a well-known CID, and check whether others
+    /// can dial and find the peer. The output suits a bug report, and nothing of yours is published
+    #[arg(long)]
+    network: bool,
+    /// The CID that --network fetches instead. Routers and other nodes learn it
+    #[arg(long, requires = "network")]
+    cid: Option<String>,
+}
+
+pub async fn run(global: &Global, arguments: Examine) -> Outcome {
+    if arguments.network {
+        return network::run(global, arguments.cid.as_deref()).await;
+    }
     let report = match config::args_of_local_peer(global)? {
         Some(args) => examine(&args).await?,
         None => ask(&global.connect().await?).await?,
