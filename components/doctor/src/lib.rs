@@ -115,6 +115,7 @@ impl Doctor {
             finding.kind == finding::UNKNOWN && finding.peer.is_some_and(|peer| explained.contains(&peer))
         };
         findings.extend(judge(&facts).into_findings().into_iter().filter(|finding| !is_explained(finding)));
+        findings.extend(troubles::hints(&facts.own));
         if self.place == Place::Ctl {
             findings.extend(troubles::known_only_to_gateway(&facts));
         }

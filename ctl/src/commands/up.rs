@@ -44,7 +44,8 @@ pub struct Up {
     /// What the embedded nodes of new peers do on the IPFS network [default: fetch]
     #[arg(long, conflicts_with = "offline")]
     pub network: Option<Network>,
-    /// Let new peers stand in for Kubo: its API is on port 5001, and reads fetch from the IPFS network
+    /// Let new peers stand in for Kubo: its API is on port 5001, reads fetch from the IPFS network, and other IPFS nodes
+    /// can connect to port 4001
     #[arg(long)]
     pub as_kubo: bool,
     /// Default number of copies of each pin [default: 2, or 1 for a single peer]
@@ -176,8 +177,19 @@ async fn description(cluster: &Cluster, programs: &Programs, took: Duration) -> 
     }
     let _ = writeln!(text, "\nData and logs: {}", cluster.options.folder.join("peer*").display());
     let ipfs = describe_ipfs(&first.folder, &cluster.options.ipfs);
-    let _ = writeln!(text, "IPFS: {ipfs}\nCtrl-C stops the cluster.");
+    let _ = writeln!(text, "IPFS: {ipfs}");
+    let ports: Vec<String> = cluster.peers.iter().flat_map(open_ports).collect();
+    if !ports.is_empty() {
+        let noun = if ports.len() == 1 { "port" } else { "ports" };
+        let _ = writeln!(text, "Open to other IPFS nodes: TCP {noun} {}", ports.join(", "));
+    }
+    text.push_str("Ctrl-C stops the cluster.\n");
     text
+}
+
+fn open_ports(peer: &Peer) -> Vec<String> {
+    let file = File::load(&Args { folder: Some(peer.folder.clone()), ..Args::default() });
+    file.as_ref().map(network::open_ports).unwrap_or_default()
 }
 
 /// `None` unless the peer stands in for Kubo.

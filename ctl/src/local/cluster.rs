@@ -266,7 +266,9 @@ fn prepare(
         }
         Ipfs::EmbeddedOnline(choice) => {
             let port = if *choice == Network::Off { ports.kubo_swarm } else { network::free_port(ports.kubo_swarm) };
-            let exposure = if *choice == Network::Public { Exposure::AllInterfaces } else { Exposure::Loopback };
+            // Like Kubo, a peer in its place lets nodes behind NAT dial back.
+            let is_open = *choice == Network::Public || (*choice == Network::Fetch && options.as_kubo);
+            let exposure = if is_open { Exposure::AllInterfaces } else { Exposure::Loopback };
             keys.extend([("ipfs.backend", json!("embedded")), choice.setting(), network::listen(port, exposure)]);
             keys.extend(network::ways_in());
         }

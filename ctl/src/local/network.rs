@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 
-use pinfold_common::address::is_local;
+use pinfold_common::address::{host_port, is_local};
 use pinfold_common::config::{File, Overrides};
 use serde_json::json;
 
@@ -68,6 +68,18 @@ pub fn free_port(usual: u16) -> u16 {
         output::note(format_args!("port {usual} is in use, perhaps by Kubo; the embedded IPFS node gets port {port}"));
     }
     port
+}
+
+/// The TCP ports on which the embedded node accepts connections from other machines.
+pub fn open_ports(file: &File) -> Vec<String> {
+    let uses_libp2p = file.string("ipfs.backend").is_ok_and(|backend| backend == "embedded")
+        && file.string(NETWORK).is_ok_and(|network| !network.eq_ignore_ascii_case("off"));
+    let addresses = file.multiaddrs(LISTEN).unwrap_or_default();
+    let open = addresses.iter().filter(|address| uses_libp2p && !is_local(address));
+    let mut ports: Vec<String> =
+        open.filter_map(|address| Some(host_port(address).ok()?.rsplit_once(':')?.1.to_owned())).collect();
+    ports.dedup();
+    ports
 }
 
 /// Says in one line what an embedded node does on the IPFS network. `None` with Kubo.

@@ -57,6 +57,12 @@ pub fn troubles(own: &OwnFacts) -> Vec<Finding> {
     findings
 }
 
+/// What is worth knowing for somebody who looks for a problem, but no trouble of the cluster.
+pub fn hints(own: &OwnFacts) -> Option<Finding> {
+    let state = own.node_settings.as_ref().ok()?.network.as_ref()?;
+    Some(network::on_loopback(&own.name, state)?.about(own.peer))
+}
+
 fn open_api(name: &str, exposure: Exposure) -> Finding {
     let why = match exposure {
         Exposure::Reading => "Everybody who reaches the proxy can list and read all pins.",

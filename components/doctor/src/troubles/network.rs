@@ -6,9 +6,40 @@ use pinfold_proto::connector::NetworkState;
 
 use crate::finding::{Finding, Severity, list};
 
+/// What it means for a peer that only fetches if it cannot be dialed.
+const WITHOUT_PORT: &str = "Without an open port, it needs a hole punch to fetch from an IPFS node behind NAT, and some NATs \
+    prevent that. Everything else works.";
+
 pub fn findings(name: &str, network: &NetworkState) -> Vec<Finding> {
     let checks = [publicity, dht, reach, findability, backlog, browsers];
     checks.into_iter().filter_map(|check| check(name, network)).collect()
+}
+
+/// A peer that only fetches works well enough on loopback, so only `ctl doctor` mentions it.
+pub fn on_loopback(name: &str, network: &NetworkState) -> Option<Finding> {
+    let is_behind_proxy = !network.public_addresses.is_empty();
+    if network.public || is_behind_proxy || outside_port(network).is_some() {
+        return None;
+    }
+    let port = sockets(network).next()?.port();
+    let command = format!("ctl config set ipfs.embedded.listen_multiaddress /ip4/0.0.0.0/tcp/{port}");
+    let finding = Finding::new(
+        Severity::Advice,
+        "unreachable",
+        format!("{name} cannot be dialed by other IPFS nodes, because it listens only on loopback."),
+        WITHOUT_PORT,
+        format!("To open TCP port {port}, run `{command}`, and restart the peer."),
+    );
+    Some(finding.with_subject("ipfs").with_command(command))
+}
+
+fn sockets(network: &NetworkState) -> impl Iterator<Item = SocketAddr> {
+    network.listening.iter().filter_map(|text| text.parse().ok())
+}
+
+/// The first port that is open to other machines.
+fn outside_port(network: &NetworkState) -> Option<u16> {
+    sockets(network).find(|socket| !socket.ip().is_loopback()).map(|socket| socket.port())
 }
 
 /// Whether too few of the servers at which others look for the node have its address.
@@ -114,14 +145,14 @@ fn browsers(name: &str, network: &NetworkState) -> Option<Finding> {
 }
 
 fn reach(name: &str, network: &NetworkState) -> Option<Finding> {
-    let sockets = network.listening.iter().filter_map(|text| text.parse::<SocketAddr>().ok());
-    let port = sockets.filter(|socket| !socket.ip().is_loopback()).map(|socket| socket.port()).next();
+    let port = outside_port(network);
     let has_address = !network.public_addresses.is_empty();
     let is_fine = match (network.public, network.reachable) {
         (true, Some(true)) => has_address,
         (true, _) => false,
-        // Such a peer requests no dial-backs, and one on loopback is not meant to be reached.
-        (false, reachable) => reachable == Some(true) || has_address || port.is_none(),
+        (false, Some(is_reachable)) => is_reachable,
+        // Such a peer checks its port only after a hole punch. For loopback, see `on_loopback`.
+        (false, None) => has_address || port.is_none(),
     };
     if is_fine || network.private_swarm {
         return None;
@@ -150,14 +181,11 @@ fn reach(name: &str, network: &NetworkState) -> Option<Finding> {
         ),
     };
     let (severity, why) = if !network.relay_addresses.is_empty() {
-        (Severity::Advice, "Through relays, only IPFS nodes with a public address can fetch from it.")
+        (Severity::Advice, "IPFS nodes behind NAT need a hole punch to fetch from it, and some NATs prevent that.")
     } else if network.public {
         (Severity::Risk, "Other IPFS nodes can fetch content only from a peer that they can reach.")
     } else {
-        (
-            Severity::Advice,
-            "Unless its port is open, it cannot fetch from IPFS nodes behind NAT. Everything else works.",
-        )
+        (Severity::Advice, WITHOUT_PORT)
     };
     let finding = Finding::new(severity, "unreachable", what, why, action).with_subject("ipfs");
     Some(finding.with_command("ctl config show ipfs.embedded.announce_multiaddress"))
@@ -211,6 +239,21 @@ mod tests {
             findings("a", &fetching).iter().map(|finding| finding.severity).collect::<Vec<_>>(),
             [Severity::Advice]
         );
-        assert_eq!(findings("a", &NetworkState { listening: vec!["127.0.0.1:4001".to_owned()], ..fetching }), []);
+    }
+
+    #[test]
+    fn a_peer_that_only_fetches_is_told_if_it_cannot_be_dialed() {
+        let local = NetworkState { listening: vec!["127.0.0.1:4001".to_owned()], ..NetworkState::default() };
+        assert_eq!(findings("a", &local), []);
+        assert!(on_loopback("a", &local).unwrap().action.contains("/ip4/0.0.0.0/tcp/4001"));
+
+        let server = NetworkState {
+            listening: vec!["0.0.0.0:4001".to_owned()],
+            public_addresses: vec!["/ip4/192.0.2.1/tcp/4001".to_owned()],
+            ..local
+        };
+        assert_eq!((findings("a", &server), on_loopback("a", &server)), (Vec::new(), None));
+        let firewall = NetworkState { reachable: Some(false), ..server };
+        assert!(findings("a", &firewall)[0].action.starts_with("Open TCP port 4001"));
     }
 }
