@@ -41,6 +41,11 @@ if [ ${#missing[@]} -gt 0 ] && command -v micromamba >/dev/null; then
   micromamba install --yes --quiet --prefix "$tools" --override-channels --channel conda-forge "${missing[@]}"
 fi
 mkdir -p "$tools/first"
+# The oldest Kubo that a registry has. It needs a folder of its own, because its program is called ipfs too.
+if [ ! -x "$tools/old-kubo/bin/ipfs" ] && command -v micromamba >/dev/null; then
+  micromamba create --yes --quiet --prefix "$tools/old-kubo" --override-channels --channel conda-forge go-ipfs=0.12.2
+fi
+[ ! -x "$tools/old-kubo/bin/ipfs" ] || ln -sf "$tools/old-kubo/bin/ipfs" "$tools/first/go-ipfs"
 has_node node || ln -sf "$tools/bin/node" "$tools/first/"
 hash -r
 has_node node || { echo "CI needs Node.js 26, or micromamba to install it"; return 1; }

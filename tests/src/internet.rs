@@ -41,6 +41,26 @@ impl Machine {
         Machine { name: self.name.trim_end_matches("-laptop").to_owned(), ip: String::new() }
     }
 
+    /// Makes the NAT of a laptop, or the firewall of a server, silently drop what nobody has asked for. Otherwise, it refuses
+    /// connections, which also closes a hole that is being punched. This needs `nft`.
+    pub fn with_firewall(self) -> Machine {
+        shell(&format!(
+            "ip netns exec {} nft 'add table ip firewall; add chain ip firewall in {{ type filter hook input priority 0; }}
+                 add rule ip firewall in iifname uplink ct state new drop'",
+            self.nat().name
+        ));
+        self
+    }
+
+    /// Makes the NAT of a laptop choose a random port for each connection, so that no hole can be punched.
+    pub fn with_random_ports(self) -> Machine {
+        shell(&format!(
+            "ip netns exec {} nft insert rule ip nat out oifname uplink masquerade random",
+            self.nat().name
+        ));
+        self
+    }
+
     /// Makes the NAT of a laptop forward a port to it.
     pub fn forward_port(&self, port: u16) {
         shell(&format!(
@@ -146,6 +166,11 @@ impl Internet {
         let signed = request.signed_by(&own, &Issuer::new(authority, authority_key)).expect("a certificate");
         std::fs::write(certificate, signed.pem()).expect("the folder is writable");
         std::fs::write(key, own.serialize_pem()).expect("the folder is writable");
+    }
+
+    /// Gives all machines of this internet their own `/etc/resolv.conf`, which is this file.
+    pub fn use_dns_settings(&self, file: &Path) {
+        run(Command::new("mount").arg("--bind").arg(file).arg("/etc/resolv.conf"));
     }
 
     /// Makes a firewall refuse connections to the router. This needs `nft`.

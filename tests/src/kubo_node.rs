@@ -12,6 +12,7 @@ use crate::internet::Machine;
 
 pub struct KuboNode {
     pub id: String,
+    program: &'static str,
     /// The namespace. `None` is loopback.
     machine: Option<Machine>,
     daemon: Option<Child>,
@@ -21,11 +22,21 @@ pub struct KuboNode {
 impl KuboNode {
     /// `settings` are keys of Kubo's configuration, such as `Routing.Type`, which is `none` by default.
     pub async fn start(machine: Option<Machine>, settings: &[(&str, Value)], swarm_key: Option<&str>) -> KuboNode {
+        KuboNode::start_program("ipfs", machine, settings, swarm_key).await
+    }
+
+    /// `program` is `ipfs`, or `go-ipfs` for the oldest Kubo.
+    pub async fn start_program(
+        program: &'static str,
+        machine: Option<Machine>,
+        settings: &[(&str, Value)],
+        swarm_key: Option<&str>,
+    ) -> KuboNode {
         let listen = machine
             .as_ref()
             .map_or("/ip4/127.0.0.1/tcp/0".to_owned(), |machine| format!("/ip4/{}/tcp/4001", machine.ip));
         let folder = tempfile::Builder::new().prefix("pinfold-test-kubo-").tempdir().expect("a temporary folder");
-        let mut node = KuboNode { id: String::new(), machine, daemon: None, folder };
+        let mut node = KuboNode { id: String::new(), program, machine, daemon: None, folder };
         node.run(&["init", "--profile=test"]).await;
         let path = node.folder.path().join("config");
         let mut config: Value = serde_json::from_slice(&std::fs::read(&path).expect("a configuration")).expect("JSON");
@@ -72,9 +83,9 @@ impl KuboNode {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(if self.machine.is_some() { "ip" } else { "ipfs" });
+        let mut command = Command::new(if self.machine.is_some() { "ip" } else { self.program });
         if let Some(machine) = &self.machine {
-            command.args(["netns", "exec", &machine.name, "ipfs"]);
+            command.args(["netns", "exec", &machine.name, self.program]);
         }
         command.args(arguments).env("IPFS_PATH", self.folder.path()).env("IPFS_TELEMETRY", "off");
         command.stdin(Stdio::null()).kill_on_drop(true);

@@ -23,6 +23,8 @@ pub enum Need {
     Tmpfs,
     Chromium,
     Kubo,
+    /// Kubo 0.12 under its name of that time, `go-ipfs`.
+    OldKubo,
     /// Node.js with the npm package `kubo-rpc-client`, installed globally or below `NODE_PATH`.
     KuboRpcClient,
     /// Node.js 26 with the npm package `helia`, installed globally or below `NODE_PATH`.
@@ -80,6 +82,7 @@ impl Need {
             Need::Tmpfs => "permission to mount a tmpfs",
             Need::Chromium => "chromium",
             Need::Kubo => "ipfs",
+            Need::OldKubo => "go-ipfs",
             Need::KuboRpcClient => "node with kubo-rpc-client",
             Need::Helia => "node with helia",
             Need::VerifiedFetch => "@helia/verified-fetch (npm)",
@@ -114,6 +117,7 @@ impl Need {
             | Need::Mkfs
             | Need::Chromium
             | Need::Kubo
+            | Need::OldKubo
             | Need::IpfsCluster
             | Need::IpfsClusterCtl
             | Need::Python

@@ -305,6 +305,67 @@ async fn a_pin_waits_for_a_provider_or_gateway_that_limits_its_rate() {
     }
 }
 
+/// A router that names one provider for all CIDs. `refusal` may answer instead, given the time since the first request.
+async fn counting_router(gateway: &str, refusal: fn(Duration) -> Option<Answer>) -> (String, Arc<AtomicUsize>) {
+    let (record, requests) = (provider(Some(gateway)), Arc::<AtomicUsize>::default());
+    let (counted, first) = (requests.clone(), std::sync::OnceLock::new());
+    let url = http_server(move |_| {
+        counted.fetch_add(1, Ordering::SeqCst);
+        let found = || Answer::new(200).header("Content-Type", STREAM).body(record.as_bytes());
+        refusal(first.get_or_init(std::time::Instant::now).elapsed()).unwrap_or_else(found)
+    });
+    (url.await, requests)
+}
+
+#[tokio::test]
+async fn pins_ask_the_provider_of_earlier_pins_before_the_routers() {
+    let blocks: Vec<Block> = (1000..1040).map(leaf).collect();
+    let (router, requests) = counting_router(&gateway(&blocks).await.0, |_| None).await;
+    let folder = tempfile::tempdir().unwrap();
+    let node = node_with(&folder, &[router], Vec::new()).await;
+    for block in &blocks {
+        pin(&node, block.cid, PinMode::Recursive).await.unwrap();
+    }
+    assert_eq!(requests.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
+async fn a_recent_provider_that_lacks_a_pin_neither_hides_its_provider_nor_appears_in_its_error() {
+    let [first, second, unknown] = [1000, 1001, 1002].map(leaf);
+    let mut routers = Vec::new();
+    for block in [&first, &second] {
+        let (url, _) = gateway(std::slice::from_ref(block)).await;
+        routers.push(router(block.cid, &[provider(Some(&url))], STREAM).await);
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let node = node_with(&folder, &routers, Vec::new()).await;
+    for block in [&first, &second] {
+        pin(&node, block.cid, PinMode::Recursive).await.unwrap();
+    }
+    let error = pin(&node, unknown.cid, PinMode::Recursive).await.unwrap_err().to_string();
+    assert!(error.contains("no provider found") && !error.contains("not found"), "{error}");
+}
+
+#[tokio::test]
+async fn a_router_that_limits_its_rate_gets_a_pause_from_all_pins() {
+    let blocks: Vec<Block> = (1000..1004).map(leaf).collect();
+    let (url, _) = gateway(&blocks).await;
+    let for_a_moment = |since| (since < Duration::from_secs(3)).then(|| Answer::new(429).header("Retry-After", "3"));
+    let (router, _) = counting_router(&url, for_a_moment).await;
+    let folder = tempfile::tempdir().unwrap();
+    let node = node_with(&folder, &[router], Vec::new()).await;
+    pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
+
+    let (router, requests) = counting_router(&url, |_| Some(Answer::new(429).header("Retry-After", "600"))).await;
+    let folder = tempfile::tempdir().unwrap();
+    let node = node_with(&folder, &[router], Vec::new()).await;
+    for block in &blocks[1..] {
+        let error = pin(&node, block.cid, PinMode::Recursive).await.unwrap_err().to_string();
+        assert!(error.contains("too many requests; waiting for"), "{error}");
+    }
+    assert_eq!(requests.load(Ordering::SeqCst), 1);
+}
+
 /// Of the providers, one has no gateway, one accepts connections but never answers, one has only the root, one sends
 /// wrong data, one always fails, and one has all blocks. The configured gateway is not needed.
 // guarantees: K8

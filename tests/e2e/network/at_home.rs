@@ -25,13 +25,17 @@ pub struct Home {
     /// The link of a list that nobody shares.
     link: String,
     /// The address of a server of the DHT.
-    bootstrap: String,
+    pub bootstrap: String,
 }
 
 impl Home {
     pub async fn new(internet: &Internet, servers: &[KuboNode]) -> Home {
+        Home::on(internet.laptop(), servers).await
+    }
+
+    pub async fn on(machine: Machine, servers: &[KuboNode]) -> Home {
         Home {
-            machine: internet.laptop(),
+            machine,
             folder: tempfile::tempdir().unwrap(),
             program: TestCluster::ctl(),
             link: format!("/ipns/{}", pinfold_common::security::identity::Identity::generate().peer_id),
@@ -46,10 +50,14 @@ impl Home {
 
     /// Returns the output, or `None` if the command fails.
     pub async fn ctl(&self, arguments: &[&str]) -> Option<String> {
+        let output = self.ctl_output(arguments).await;
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap().trim().to_owned())
+    }
+
+    pub async fn ctl_output(&self, arguments: &[&str]) -> std::process::Output {
         let mut command = self.machine.command(TestCluster::ctl());
         command.args(arguments).current_dir(self.folder.path()).env("XDG_CACHE_HOME", self.folder.path());
-        let output = command.env("IPFS_CLUSTER_PATH", self.folder.path().join("peer")).output().await.unwrap();
-        output.status.success().then(|| String::from_utf8(output.stdout).unwrap().trim().to_owned())
+        command.env("IPFS_CLUSTER_PATH", self.folder.path().join("peer")).output().await.unwrap()
     }
 
     fn without_public_network(&self) -> [String; 4] {
@@ -79,6 +87,18 @@ impl Home {
         let arguments =
             ["init", "--ipfs", "embedded", "--network", network].into_iter().chain(settings.iter().map(String::as_str));
         self.ctl(&arguments.collect::<Vec<_>>()).await.unwrap();
+    }
+
+    /// Creates and starts a peer with this value of `--network`.
+    pub async fn start_new(&self, network: &str) -> Child {
+        self.init(network).await;
+        self.start(&["daemon".to_owned()]).await
+    }
+
+    /// What `ctl id` says about the IPFS node.
+    pub async fn node(&self) -> serde_json::Value {
+        let identity = self.ctl(&["--enc", "json", "id"]).await.unwrap();
+        serde_json::from_str::<serde_json::Value>(&identity).unwrap()["ipfs"].take()
     }
 
     pub async fn says(&self, text: &str) {

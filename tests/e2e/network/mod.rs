@@ -4,15 +4,18 @@ mod archives;
 pub mod at_home;
 mod browsers;
 mod fetching;
+mod finding;
 mod mirrors;
 mod mixed;
 mod names;
 mod offering;
 mod private_content;
 mod publishing;
+mod punching;
 mod readers;
 mod setting;
 mod transports;
+mod trial;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::config::Overrides;
