@@ -17,7 +17,8 @@ mapfile -t missing < <(
   missing_packages cc=build-essential make=build-essential strace=strace nft=nftables ip=iproute2 mkfs.ext4=e2fsprogs \
     xfs_io=xfsprogs mount=mount chromium=chromium systemd-analyze=systemd promtool=prometheus \
     ansible-playbook=ansible-core faketime=faketime jq=jq curl=curl shellcheck=shellcheck \
-    miniupnpd=miniupnpd-nftables nginx=nginx litmus=litmus fusermount3=fuse3
+    miniupnpd=miniupnpd-nftables nginx=nginx litmus=litmus fusermount3=fuse3 \
+    mkfs.exfat=exfatprogs mount.exfat-fuse=exfat-fuse
   python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv
 )
 if [ ${#missing[@]} -gt 0 ]; then

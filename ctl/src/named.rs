@@ -10,7 +10,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::api::NamedReply;
 use pinfold_proto::api::{NameRequest, NamedRequest};
-use pinfold_proto::types::Pin;
+use pinfold_proto::types::{Name, NameVersion, Pin};
 
 use crate::cli::ContentPath;
 use crate::client::{Client, Failure, Outcome};
@@ -138,31 +138,25 @@ impl ContentArg {
             ContentArg::Path(path) => return Ok(Some((path.clone(), Meaning::Cid))),
             ContentArg::Name(name) => name,
         };
-        let parts: Vec<&str> = name.text.split('/').collect();
-        let path = |root: Cid, name_parts: usize| {
-            let segments = parts[name_parts..].iter().filter(|part| !part.is_empty()).map(|part| (*part).to_owned());
-            ContentPath { root, segments: segments.collect() }
-        };
-        let published = match published(client, parts[0]).await? {
-            Some(Published { cid, foreign_owner: None }) => return Ok(Some((path(cid?, 1), Meaning::OwnName))),
+        let first_part = self.first_part().unwrap_or_default();
+        let published = match published(client, first_part).await? {
+            Some(Published { cid, foreign_owner: None }) => return Ok(Some((self.below(cid?, 1), Meaning::OwnName))),
             other => other,
         };
 
-        // The name of a pin may contain slashes too.
         let mut found: Option<(String, ContentPath)> = None;
-        for count in 1..=parts.len().min(MAX_NAME_PARTS) {
-            let label = parts[..count].join("/");
+        for (position, label) in self.beginnings().into_iter().enumerate() {
             let Some(OwnPin { cid: root, .. }) = own_pin(client, &label).await? else { continue };
-            if let Some((other, _)) = found.replace((label.clone(), path(root, count))) {
+            if let Some((other, _)) = found.replace((label.clone(), self.below(root, position + 1))) {
                 return Err(name.failure(format!("it may begin with your pin {other:?} or with {label:?}; use a CID")));
             }
         }
         match (found, published) {
             (Some((_, found)), published) => {
-                note_hidden_name(parts[0], published);
+                note_hidden_name(first_part, published);
                 Ok(Some((found, Meaning::OwnPin)))
             }
-            (None, Some(published)) => Ok(Some((path(published.cid?, 1), Meaning::ForeignName))),
+            (None, Some(published)) => Ok(Some((self.below(published.cid?, 1), Meaning::ForeignName))),
             (None, None) => Ok(None),
         }
     }
@@ -176,6 +170,31 @@ impl ContentArg {
             ContentArg::Path(path) => Ok((path.clone(), Meaning::Cid)),
             ContentArg::Name(name) => self.find(client).await?.ok_or_else(|| name.not_found()),
         }
+    }
+
+    /// The path, if the user has typed a CID.
+    pub fn typed(&self) -> Option<&ContentPath> {
+        match self {
+            ContentArg::Path(path) => Some(path),
+            ContentArg::Name(_) => None,
+        }
+    }
+
+    fn parts(&self) -> Vec<&str> {
+        let ContentArg::Name(name) = self else { return Vec::new() };
+        name.text.split('/').collect()
+    }
+
+    /// The first part, the first two parts and so on, because the name of a pin may contain slashes too.
+    pub fn beginnings(&self) -> Vec<String> {
+        let parts = self.parts();
+        (1..=parts.len().min(MAX_NAME_PARTS)).map(|count| parts[..count].join("/")).collect()
+    }
+
+    /// The path if so many parts of the text stand for `root`.
+    pub fn below(&self, root: Cid, name_parts: usize) -> ContentPath {
+        let segments = self.parts().into_iter().skip(name_parts).filter(|part| !part.is_empty());
+        ContentPath { root, segments: segments.map(str::to_owned).collect() }
     }
 
     /// The text before the first slash, unless it is a CID.
@@ -192,6 +211,10 @@ impl ContentArg {
 }
 
 impl Unresolved {
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
     fn failure(&self, why: String) -> Failure {
         Failure::local(format!("looking up {:?}", self.text), why)
     }
@@ -221,10 +244,23 @@ fn note_hidden_name(name: &str, published: Option<Published>) {
     }
 }
 
+/// Splits `<name>@<version>`. Other text has no version.
+pub fn split_version(text: &str) -> (&str, Option<u64>) {
+    let numbered = text.rsplit_once('@').and_then(|(label, number)| Some((label, Some(number.parse::<u64>().ok()?))));
+    numbered.unwrap_or((text, None))
+}
+
+/// The version with this number, or else the current one.
+pub fn version_of(name: &Name, number: Option<u64>) -> Option<&NameVersion> {
+    match number {
+        None => name.versions.first(),
+        Some(number) => name.versions.iter().chain(&name.pending).find(|version| version.number == number),
+    }
+}
+
 /// `text` is a name, or `<name>@<version>`.
 async fn published(client: &Client, text: &str) -> Outcome<Option<Published>> {
-    let numbered = text.rsplit_once('@').and_then(|(label, number)| Some((label, Some(number.parse::<u64>().ok()?))));
-    let (label, number) = numbered.unwrap_or((text, None));
+    let (label, number) = split_version(text);
     if check_name(label).is_err() {
         return Ok(None);
     }
@@ -234,12 +270,8 @@ async fn published(client: &Client, text: &str) -> Outcome<Option<Published>> {
         Err(failure) => return Err(failure),
     };
 
-    let version = match number {
-        None => name.versions.first(),
-        Some(number) => name.versions.iter().chain(&name.pending).find(|version| version.number == number),
-    };
     let why = format!("the name has no such version; see `ctl name history {label}`");
-    let version = version.ok_or_else(|| Failure::local(format!("looking up {text:?}"), why));
+    let version = version_of(&name, number).ok_or_else(|| Failure::local(format!("looking up {text:?}"), why));
     let cid = version.and_then(|version| Ok(cid_from_bytes(&version.cid)?));
     Ok(Some(Published { cid, foreign_owner: (name.is_foreign && number.is_none()).then_some(name.owner) }))
 }

@@ -234,25 +234,36 @@ fn status_text(info: &api::GlobalPinInfo, style: Style) -> Outcome<String> {
 }
 
 pub fn print_pin(encoding: Encoding, pin: types::Pin, source: PinSource<'_>) -> Outcome {
+    print_pin_as_versions(encoding, pin, source, &[])
+}
+
+fn print_pin_as_versions(encoding: Encoding, pin: types::Pin, source: PinSource<'_>, versions: &[String]) -> Outcome {
     match encoding {
         Encoding::Json => {
             let mut json = Vec::new();
             PinWriter::default().append(&mut json, &pin, source)?;
+            if !versions.is_empty() {
+                json.truncate(json.len() - b"}\n".len());
+                json.extend_from_slice(format!(",\"versions\":{}}}\n", serde_json::json!(versions)).as_bytes());
+            }
             print_document(&json)
         }
-        Encoding::Text if is_original() => print(&pin_text(&Pin::try_from(pin)?)),
+        Encoding::Text if is_original() => print(&pin_text(&Pin::try_from(pin)?, Style::Original)),
         Encoding::Text => {
             let size = pinfold_common::model::phrases::pin_size(&pin);
             let owners = pinfold_common::model::phrases::owners(&pin);
             let owners = if owners.is_empty() { owners } else { format!(" | Owners: {owners}") };
             let privacy = if is_private(&pin) { " | Private" } else { "" };
-            print(&format!("{} | Size: {size}{owners}{privacy}\n", pin_text(&Pin::try_from(pin)?).trim_end()))
+            let versions =
+                if versions.is_empty() { String::new() } else { format!(" | Versions: {}", versions.join(", ")) };
+            let line = pin_text(&Pin::try_from(pin)?, Style::Plain);
+            print(&format!("{} | Size: {size}{owners}{privacy}{versions}\n", line.trim_end()))
         }
     }
 }
 
 /// The line that `pin ls` prints for a pin.
-pub fn pin_text(pin: &Pin) -> String {
+fn pin_text(pin: &Pin, style: Style) -> String {
     let options = &pin.options;
     let direct = if pin.mode() == PinMode::Direct { "-DIRECT" } else { "" };
     let name = one_line(&options.name);
@@ -275,9 +286,10 @@ pub fn pin_text(pin: &Pin) -> String {
         }
     }
     let metadata = if options.metadata.is_empty() { "no" } else { "yes" };
+    let zone = if style == Style::Original { "" } else { " UTC" };
     let date = |time: Timestamp, unset: &str| match time.is_unset() {
         true => unset.to_owned(),
-        false => time.truncated().to_string().replace('T', " ").replace('Z', ""),
+        false => time.truncated().to_string().replace('T', " ").replace('Z', zone),
     };
     let expires = date(options.expire_at, "∞");
     let added = date(pin.timestamp, "unknown");
@@ -377,10 +389,11 @@ mod tests {
             asks_network: false,
         };
         assert_eq!(
-            pin_text(&pin),
+            pin_text(&pin, Style::Original),
             "QmYwAPJzv5CZsnA625s3Xf2nemtYgPpHdWEz79ojWnPbdG | n | PIN | Repl. Factor: -1 | Allocations: [everywhere] | \
              Recursive | Metadata: no | Exp: ∞ | Added: 2026-01-02 03:04:05\n"
         );
+        assert!(pin_text(&pin, Style::Plain).ends_with("| Exp: ∞ | Added: 2026-01-02 03:04:05 UTC\n"));
     }
 
     #[test]

@@ -17,6 +17,10 @@ pub enum Need {
     /// The command `xfs_io -c shutdown` simulates a power failure. Despite its name, it also works on ext4.
     XfsIo,
     Mkfs,
+    MkfsXfs,
+    MkfsExfat,
+    /// The driver for exFAT that needs no module of the kernel.
+    ExfatFuse,
     LoopDevice,
     Tun,
     /// Permission to mount a tmpfs. In some containers, even root does not have it.
@@ -77,6 +81,9 @@ impl Need {
             Need::Ip => "ip",
             Need::XfsIo => "xfs_io",
             Need::Mkfs => "mkfs.ext4",
+            Need::MkfsXfs => "mkfs.xfs",
+            Need::MkfsExfat => "mkfs.exfat",
+            Need::ExfatFuse => "mount.exfat-fuse",
             Need::LoopDevice => "loop devices",
             Need::Tun => "TUN devices",
             Need::Tmpfs => "permission to mount a tmpfs",
@@ -115,6 +122,9 @@ impl Need {
             | Need::Ip
             | Need::XfsIo
             | Need::Mkfs
+            | Need::MkfsXfs
+            | Need::MkfsExfat
+            | Need::ExfatFuse
             | Need::Chromium
             | Need::Kubo
             | Need::OldKubo

@@ -1,12 +1,12 @@
 //! Knows which blocks a target has, and which of them a walk has reached. It is a temporary database, so that memory
 //! does not grow with the number of blocks.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use pinfold_common::{Error, Result};
+use pinfold_common::{Code, Error, Result};
 use pinfold_sqlite::lists::pieces;
 use prost::Message as _;
 use sqlx::sqlite::SqliteRow;
@@ -290,6 +290,13 @@ impl Catalog {
         }
         Ok(bytes)
     }
+
+    /// The packs that have a further copy of a reached block.
+    pub async fn packs_with_reached_spares(&mut self) -> Result<HashSet<usize>> {
+        let sql = "SELECT DISTINCT pack FROM spares WHERE cid IN (SELECT cid FROM reached)";
+        let packs: Vec<i64> = sqlx::query_scalar(sql).fetch_all(&mut self.connection).await.map_err(failed)?;
+        Ok(packs.into_iter().map(|pack| pack as usize).collect())
+    }
 }
 
 fn located(row: &SqliteRow) -> Result<Located> {
@@ -355,7 +362,12 @@ async fn read_index(
         let has_grown = salvage::add_unlisted(&mut index, &pack.bytes);
         // An index that cannot be read now may know more than the scan, so it is not replaced.
         if access == Access::Write && has_grown && is_fully_known && file.is_ok() {
-            revision = index.replace(&target, &name, revision).await?;
+            match index.replace(&target, &name, revision).await {
+                Ok(written) => revision = written,
+                // Pruning must go on, and the next scan finds the same blocks.
+                Err(error) if error.code == Code::StorageFull => {}
+                Err(error) => return Err(error),
+            }
         }
     }
 

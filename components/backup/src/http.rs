@@ -20,6 +20,9 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(600);
 /// Number of failed connections after which a server that has never answered counts as a wrong address.
 const FIRST_ATTEMPTS: usize = 10;
+/// The headers of Object Lock, without `x-amz-`. They are also the keys under which `object_store` lists their values.
+pub const RETAINED_UNTIL: &str = "object-lock-retain-until-date";
+pub const LEGAL_HOLD: &str = "object-lock-legal-hold";
 
 #[derive(Clone, Debug)]
 pub struct Connector {
@@ -57,10 +60,11 @@ impl HttpService for Service {
             self.connector.sign_again(&mut request)?;
         }
         let request = reqwest::Request::try_from(request.map(reqwest::Body::wrap)).map_err(classify)?;
-        let response: http::Response<reqwest::Body> =
+        let mut response: http::Response<reqwest::Body> =
             self.client.execute(request).await.map_err(|error| self.unanswered(error))?.into();
         self.has_answered.store(true, Ordering::Relaxed);
         self.connector.check_region(&response)?;
+        show_object_lock(response.headers_mut());
         Ok(response.map(|body| HttpResponseBody::new(body.map_err(classify))))
     }
 }
@@ -72,6 +76,17 @@ impl Service {
             return final_error(pinfold_common::error::root_cause(&error).to_string());
         }
         classify(error)
+    }
+}
+
+/// Passes the headers of Object Lock on as metadata, because `object_store` drops all others.
+fn show_object_lock(headers: &mut http::HeaderMap) {
+    for key in [RETAINED_UNTIL, LEGAL_HOLD] {
+        if let Some(value) = headers.get(format!("x-amz-{key}")).cloned()
+            && let Ok(name) = http::HeaderName::try_from(format!("x-amz-meta-{key}"))
+        {
+            headers.insert(name, value);
+        }
     }
 }
 

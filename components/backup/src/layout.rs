@@ -7,17 +7,36 @@ pub const INDEXES: &str = "index";
 const RANDOM_DIGITS: usize = 32;
 /// The name of a backup, with `0` for a digit and `f` for a hexadecimal digit.
 const BACKUP_NAME: &str = "0000-00-00T00-00-00Z-ffff";
-/// What systems put into a folder that its user calls empty, besides hidden files.
-const SYSTEM_FILES: [&str; 9] = [
+/// The first characters of hidden files, and of those that Windows and the NAS systems of QNAP, Synology and Asustor
+/// create, such as `$RECYCLE.BIN`, `@Recycle` and `#snapshot`.
+const SYSTEM_MARKS: [char; 4] = ['.', '$', '@', '#'];
+/// What else systems put into a folder that its user calls empty, in lower case.
+const SYSTEM_FILES: [&str; 21] = [
+    // Linux and Android
     "lost+found",
-    "System Volume Information",
-    "$RECYCLE.BIN",
-    "Thumbs.db",
+    "aquota.user",
+    "aquota.group",
+    "quota.user",
+    "quota.group",
+    "lost.dir",
+    // Windows
+    "system volume information",
+    "recycler",
+    "recycled",
+    "thumbs.db",
+    "ehthumbs.db",
     "desktop.ini",
-    "Icon\r",
-    "@eaDir",
-    "#recycle",
-    "#snapshot",
+    "autorun.inf",
+    "dfsrprivate",
+    // macOS, and its file servers
+    "icon\r",
+    "network trash folder",
+    "temporary items",
+    "thevolumesettingsfolder",
+    "thefindbycontentfolder",
+    // The file servers of NetApp and Buffalo
+    "~snapshot",
+    "trashbox",
 ];
 
 pub fn is_random_name(name: &str) -> bool {
@@ -57,5 +76,8 @@ pub fn is_unfinished_pack(file: &str) -> bool {
 }
 
 pub fn is_system_file(name: &str) -> bool {
-    name.starts_with('.') || SYSTEM_FILES.contains(&name)
+    let name = name.to_ascii_lowercase();
+    // Windows puts what a check of the disk has found into FOUND.000, FOUND.001 and so on.
+    let is_found = name.strip_prefix("found.").is_some_and(|number| number.parse::<u16>().is_ok());
+    name.starts_with(SYSTEM_MARKS) || SYSTEM_FILES.contains(&name.as_str()) || is_found
 }

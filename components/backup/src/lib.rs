@@ -6,6 +6,8 @@
 //! interruption therefore never damages an earlier backup.
 
 mod catalog;
+mod compact;
+mod deletable;
 mod http;
 mod layout;
 mod lock;
@@ -14,6 +16,7 @@ mod prune;
 mod push;
 mod read;
 mod reader;
+mod reserve;
 mod retention;
 mod s3;
 mod salvage;

@@ -2,14 +2,14 @@
 //! not to upload. A program writes its lock first and then looks for others, so two never both succeed.
 //!
 //! A locked bucket lets nobody replace or delete a file. There, a lock `<name>` is renewed by further files
-//! `<name>.<random>`, and ended by a file `<name>.ended`.
+//! `<name>.<random>`, and ended by a file `<name>.ended`. On a full disk, a lock is an empty file.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pinfold_common::{Error, Result};
+use pinfold_common::{Code, Error, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::layout;
@@ -70,12 +70,25 @@ impl Lock {
             content: Bytes::from(serde_json::to_vec(&own).unwrap_or_default()),
             renewed: Mutex::new(SystemTime::now()),
         };
-        target.put(&lock.path, lock.content.clone()).await?;
+        match lock.write().await {
+            Err(error) if error.code == Code::StorageFull => {
+                return Err(Error::new(error.code, format!("{error}; free 1 MB on this disk for the lock")));
+            }
+            written => written?,
+        }
         if let Err(error) = check_others(target, &lock.path, &own).await {
             lock.release().await;
             return Err(error);
         }
         Ok(lock)
+    }
+
+    /// An empty lock does not name its holder, so it lasts for its whole life if this program is killed.
+    async fn write(&self) -> Result<()> {
+        match self.target.put(&self.path, self.content.clone()).await {
+            Err(error) if error.code == Code::StorageFull => self.target.put(&self.path, Bytes::new()).await,
+            written => written,
+        }
     }
 
     /// Renews the lock while `work` runs, and releases it afterwards.
@@ -141,7 +154,7 @@ impl Lock {
         if !self.exists().await? {
             return Ok(false);
         }
-        match self.target.put(&self.path, self.content.clone()).await {
+        match self.write().await {
             Err(_) if !self.target.is_folder() => {
                 self.target.put(&format!("{}.{}", self.path, crate::random_name()), self.content.clone()).await?;
             }

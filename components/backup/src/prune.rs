@@ -1,19 +1,17 @@
 //! Removes old backups, and the blocks that only they needed.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
-use futures::TryStreamExt as _;
 use pinfold_common::{Error, Result};
 
-use crate::catalog::{Access, Catalog, Located};
+use crate::catalog::{Access, Catalog};
+use crate::compact::{Compacted, compact};
 use crate::lock::Lock;
-use crate::pack::{Packer, index_path, pack_path};
-use crate::read::{Found, read_reached};
 use crate::retention::Retention;
 use crate::snapshot::{KnownGaps, Manifest, Snapshot, delete_others, snapshots};
 use crate::target::Target;
 use crate::walk::{walk, walk_on};
-use crate::{Progress, salvage};
+use crate::{Progress, reserve};
 
 /// A pack that is still needed is written again when this share of it is not. A lower share would make each small change
 /// rewrite most of the packs.
@@ -25,13 +23,21 @@ pub struct Pruned {
     pub freed_bytes: u64,
     /// Number of packs that keep unneeded blocks, because their needed ones are archived or damaged.
     pub unreadable_packs: usize,
+    /// Number of packs that keep unneeded blocks, because the bucket does not let them be deleted now.
+    pub locked_packs: usize,
     /// A backup with gaps, but without a list of them. It may have lost more than it lacked, so no block was deleted.
     pub blocks_kept_for: Option<String>,
 }
 
 pub async fn prune(target: &Target, retention: &Retention, progress: &Progress) -> Result<Pruned> {
-    let lock = Lock::acquire(target).await?;
-    lock.hold(expire(target, &lock, retention, progress)).await
+    let lock = reserve::acquire_lock(target).await?;
+    let work = async {
+        target.remove_unfinished_packs();
+        let pruned = expire(target, &lock, retention, progress).await;
+        reserve::keep(target).await;
+        pruned
+    };
+    lock.hold(work).await
 }
 
 pub(crate) async fn expire(target: &Target, lock: &Lock, retention: &Retention, progress: &Progress) -> Result<Pruned> {
@@ -56,11 +62,11 @@ pub(crate) async fn expire(target: &Target, lock: &Lock, retention: &Retention, 
     delete_others(target, lock, &kept).await?;
 
     let waste = if retention.thorough { 0.0 } else { WASTE };
-    let compacted = match blocks_kept_for {
-        Some(_) => Pruned::default(),
+    let Compacted { freed_bytes, unreadable_packs, locked_packs } = match blocks_kept_for {
+        Some(_) => Compacted::default(),
         None => compact(target, lock, &mut catalog, waste, progress).await?,
     };
-    Ok(Pruned { backups: manifests.len() - kept.len(), blocks_kept_for, ..compacted })
+    Ok(Pruned { backups: manifests.len() - kept.len(), freed_bytes, unreadable_packs, locked_packs, blocks_kept_for })
 }
 
 fn has_lost_blocks(target: &Target, catalog: &Catalog, name: &str) -> Error {
@@ -122,67 +128,4 @@ async fn mark_needed(target: &Target, catalog: &mut Catalog, kept: &[Manifest]) 
         walk_on(catalog, postponed).await?;
     }
     Ok(uncertain)
-}
-
-/// Deletes the packs of which more than the share `waste` has not been reached. Each reached block in them has then just
-/// been hashed, in another pack or on its way to a new one.
-async fn compact(
-    target: &Target,
-    lock: &Lock,
-    catalog: &mut Catalog,
-    waste: f64,
-    progress: &Progress,
-) -> Result<Pruned> {
-    let packs = catalog.packs.clone();
-    let mut is_obsolete = Vec::with_capacity(packs.len());
-    for (pack, needed_bytes) in packs.iter().zip(catalog.reached_bytes().await?) {
-        let min_bytes = pack.block_bytes as f64 * (1.0 - waste);
-        is_obsolete.push(pack.is_fully_known && needed_bytes.is_none_or(|bytes| (bytes as f64) < min_bytes));
-    }
-
-    let selected = is_obsolete.clone();
-    let loses_a_copy = |block: &Located| selected[block.pack] || block.spares.iter().any(|spare| selected[spare.pack]);
-    let mut packer = Packer::new(target);
-    let mut damaged_packs = BTreeSet::new();
-    let mut runs = read_reached(target, catalog, loses_a_copy);
-    while let Some(run) = runs.try_next().await? {
-        for (located, found) in run.blocks {
-            if !matches!(found, Found::Intact(_)) && !located.entry.damaged {
-                damaged_packs.insert(run.pack);
-            }
-            match found {
-                Found::Intact(_) if !selected[run.pack] => {}
-                Found::Intact(block) | Found::Spare(block) => {
-                    progress.add(block.data().len());
-                    packer.add(&block).await?;
-                }
-                // What cannot be read stays where it is.
-                Found::Damaged => {
-                    is_obsolete[run.pack] = false;
-                    for spare in &located.spares {
-                        is_obsolete[spare.pack] = false;
-                    }
-                }
-            }
-        }
-    }
-    drop(runs);
-    let written_bytes = packer.finish().await?;
-
-    let mut deleted_bytes = 0;
-    for (number, pack) in packs.iter().enumerate() {
-        if is_obsolete[number] {
-            lock.delete(&pack_path(&pack.name)).await?;
-            lock.delete(&index_path(&pack.name, 0)).await?;
-            for revision in 1..=pack.revision {
-                // It is younger than its pack, and may still be locked. A later expiry tries again.
-                let _ = lock.delete(&index_path(&pack.name, revision)).await;
-            }
-            deleted_bytes += pack.bytes;
-        } else if damaged_packs.contains(&number) {
-            salvage::mark_damage(target, &pack.name, pack.revision, pack.bytes).await?;
-        }
-    }
-    let unreadable_packs = selected.iter().zip(&is_obsolete).filter(|(before, after)| before != after).count();
-    Ok(Pruned { freed_bytes: deleted_bytes.saturating_sub(written_bytes), unreadable_packs, ..Pruned::default() })
 }

@@ -11,7 +11,6 @@ use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::api::{ExportReply, PeerStatus};
 use pinfold_proto::types::{Reason, TrackerStatus};
 
-use crate::Progress;
 use crate::catalog::{Access, Catalog, Need};
 use crate::lock::Lock;
 use crate::pack::Packer;
@@ -20,6 +19,7 @@ use crate::retention::{Keep, Retention};
 use crate::snapshot::{KnownGaps, Manifest, Snapshot, snapshots};
 use crate::target::Target;
 use crate::walk::{Gaps, Links, STEP, roots};
+use crate::{Progress, reserve};
 
 /// The maximum of one request to a peer.
 const BLOCKS_PER_READ: usize = 256;
@@ -63,6 +63,7 @@ pub async fn push(target: &Target, cluster: &dyn BackedUpCluster, keep: Keep, pr
     let lock = Lock::acquire(target).await?;
     let work = async {
         target.remove_unfinished_packs();
+        reserve::keep(target).await;
         let Uploaded { mut snapshot, uploaded_bytes, missing, unfinished } = upload(target, cluster, progress).await?;
 
         let (earlier, _damaged) = snapshots(target).await?;

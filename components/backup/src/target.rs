@@ -238,8 +238,15 @@ impl Target {
 
     /// The file appears only when it is complete and durable.
     pub(crate) async fn put(&self, path: &str, bytes: Bytes) -> Result<()> {
-        self.store.put(&Path::from(path), bytes.into()).await.map_err(self.failed(&format!("write {path}")))?;
-        Ok(())
+        let Err(error) = self.store.put(&Path::from(path), bytes.into()).await else { return Ok(()) };
+        let failure = self.failed(&format!("write {path}"))(&error);
+        Err(if is_disk_full(&error) { Error::new(Code::StorageFull, failure.message) } else { failure })
+    }
+
+    /// `None` for S3, and if the file system does not tell.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        let disk = rustix::fs::statvfs(self.folder.as_ref()?).ok().filter(|disk| disk.f_blocks > 0)?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
     pub(crate) async fn delete(&self, path: &str) -> Result<()> {
@@ -301,6 +308,12 @@ impl Target {
 /// Whether a read has failed because the server does not hand out the file now. That says nothing about damage.
 pub(crate) fn is_withheld(error: &Error) -> bool {
     matches!(error.code, Code::Rejected | Code::Exhausted)
+}
+
+fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    let mut kinds = causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>()).map(std::io::Error::kind);
+    kinds.any(|kind| matches!(kind, std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded))
 }
 
 /// Follows `..` and links in that part of a folder's name which exists.

@@ -109,7 +109,7 @@ fn text(event: &api::PinEvent, now: Timestamp) -> Outcome<String> {
         Kind::Unpin => format!("unpinned, {} to remove", count(found.peers.len(), "copy")),
         Kind::Reset | Kind::Unspecified => return Ok(String::new()),
     };
-    let time = now.truncated().to_string().replace('T', " ").replace('Z', "");
+    let time = now.truncated().to_string().replace('T', " ").replace('Z', " UTC");
     Ok(format!("{time}  {content}: {what}\n"))
 }
 
@@ -179,7 +179,7 @@ mod tests {
             text(&api::PinEvent { kind: kind.into(), pin, changed, ..api::PinEvent::default() }, now).unwrap()
         };
         let none = types::Reason::None;
-        let start = "2026-01-02 03:04:05  photos (bafkqaaa): ";
+        let start = "2026-01-02 03:04:05 UTC  photos (bafkqaaa): ";
         for peers in [Vec::new(), vec![peer("a", PinQueued, none)]] {
             assert_eq!(describe(Kind::Pin, peers), format!("{start}accepted, 2 to 3 copies wanted\n"));
         }

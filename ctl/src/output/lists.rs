@@ -12,7 +12,7 @@ use pinfold_proto::types::departure::Phase;
 use pinfold_proto::{api, types};
 
 use super::table::{Cell, Table, Tone};
-use super::{Style, count, print_peer, print_pin, print_status, size_text, style};
+use super::{Style, count, print_peer, print_pin_as_versions, print_status, size_text, style};
 use crate::cli::Encoding;
 use crate::client::Outcome;
 
@@ -46,13 +46,21 @@ pub struct Pins {
 
 impl Pins {
     pub fn new(encoding: Encoding) -> Pins {
-        Pins { encoding, list: List::new(encoding, &["CID", "COPIES", "SIZE", "NAME", "OWNERS", "EXPIRES", "ADDED"]) }
+        Pins {
+            encoding,
+            list: List::new(encoding, &["CID", "COPIES", "SIZE", "NAME", "OWNERS", "EXPIRES (UTC)", "ADDED (UTC)"]),
+        }
     }
 
     pub fn add(&mut self, pin: types::Pin) -> Outcome {
+        self.add_as_versions(pin, &[])
+    }
+
+    /// Adds a pin that is these versions of names, such as `photos@2`.
+    pub fn add_as_versions(&mut self, pin: types::Pin, versions: &[String]) -> Outcome {
         match &mut self.list.0 {
-            Some(table) => table.add(pin_cells(&pin)?),
-            None => print_pin(self.encoding, pin, PinSource::State),
+            Some(table) => table.add(pin_cells(&pin, versions)?),
+            None => print_pin_as_versions(self.encoding, pin, PinSource::State, versions),
         }
     }
 
@@ -61,7 +69,7 @@ impl Pins {
     }
 }
 
-fn pin_cells(pin: &types::Pin) -> Outcome<Vec<Cell>> {
+fn pin_cells(pin: &types::Pin, versions: &[String]) -> Outcome<Vec<Cell>> {
     let nothing = PinOptions::default();
     let options = pin.options.as_ref().unwrap_or(&nothing);
     let day = |time: Timestamp| time.to_string().split('T').next().unwrap_or_default().to_owned();
@@ -74,7 +82,8 @@ fn pin_cells(pin: &types::Pin) -> Outcome<Vec<Cell>> {
         (-1, _) | (_, 0) => "all peers".to_owned(),
         (_, peers) => count(peers, "copy"),
     };
-    let name = if is_private(pin) { format!("[private] {}", label(pin)) } else { label(pin).to_owned() };
+    let name = if versions.is_empty() { label(pin).to_owned() } else { versions.join(", ") };
+    let name = if is_private(pin) { format!("[private] {name}") } else { name };
     Ok(vec![
         ids::cid_from_bytes(&pin.cid)?.into(),
         wanted.into(),

@@ -1,5 +1,7 @@
 //! Large folders that are added, added again, searched and verified.
 
+mod backups;
+mod disks;
 mod finding;
 mod getting_back;
 mod guide;

@@ -404,6 +404,23 @@ async fn files_of_other_programs_disturb_nothing_and_stay() {
 }
 
 #[tokio::test]
+async fn what_a_system_has_put_into_a_new_disk_or_share_does_not_count_as_content() {
+    let create = async |name: &str| {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::create_dir(folder.path().join(name)).unwrap();
+        Target::create(folder.path().to_str().unwrap(), folder.path()).await.map(drop)
+    };
+    let of_servers = ["@Recycle", "@Recently-Snapshot", "@tmp", "#Recycle", "~snapshot", "Network Trash Folder"];
+    let of_computers = ["$Recycle.Bin", "RECYCLER", "FOUND.000", "LOST.DIR", "aquota.user", "Desktop.ini"];
+    for name in of_servers.into_iter().chain(of_computers) {
+        assert_eq!(create(name).await, Ok(()), "{name}");
+    }
+    for name in ["photos", "found.items", "blocks"] {
+        assert!(create(name).await.unwrap_err().message.contains("contains other files"), "{name}");
+    }
+}
+
+#[tokio::test]
 async fn a_backup_from_a_wrong_clock_neither_hides_nor_expires_later_ones() {
     for later_index in [4, 5, 6] {
         let (folder, target) = new_target().await;

@@ -16,6 +16,12 @@ struct Bucket {
     busy: usize,
     is_elsewhere: bool,
     is_locked: bool,
+    /// These keys are older than the time for which the bucket locks files.
+    released: BTreeSet<String>,
+    /// The access key may not delete files with this prefix.
+    undeletable: Option<&'static str>,
+    /// A header of Object Lock. With that, a deletion succeeds, but only hides the file.
+    object_lock: Option<(&'static str, &'static str)>,
     denies_packs: bool,
     /// The keys with this prefix are in an archive class.
     archived: Option<&'static str>,
@@ -48,18 +54,29 @@ impl Bucket {
                 let (first, last) = range.to_str().unwrap()["bytes=".len()..].split_once('-').unwrap();
                 let part = data.slice(first.parse::<usize>().unwrap()..=last.parse().unwrap());
                 let range = [("content-range", format!("bytes {first}-{last}/{}", data.len()))];
-                (StatusCode::PARTIAL_CONTENT, version, range, part).into_response()
+                (StatusCode::PARTIAL_CONTENT, version, range, self.object_lock.map(|header| [header]), part)
+                    .into_response()
             }
-            (_, Some(_)) if self.is_locked => refuse(StatusCode::CONFLICT, "ObjectLockedByBucketPolicy"),
+            ("DELETE", _) if self.undeletable.is_some_and(|prefix| key.starts_with(prefix)) => {
+                refuse(StatusCode::FORBIDDEN, "AccessDenied")
+            }
+            (_, Some(_)) if self.is_locked && !self.released.contains(key) => {
+                refuse(StatusCode::CONFLICT, "ObjectLockedByBucketPolicy")
+            }
             ("PUT", _) => {
                 self.objects.insert(key.to_owned(), body);
                 version.into_response()
             }
             _ => {
                 self.objects.remove(key);
+                self.released.remove(key);
                 StatusCode::NO_CONTENT.into_response()
             }
         }
+    }
+
+    fn packs(&self) -> Vec<String> {
+        self.objects.keys().filter(|key| key.ends_with(".car")).cloned().collect()
     }
 
     fn list(&self, prefix: &str) -> String {
@@ -150,6 +167,57 @@ async fn a_locked_bucket_takes_one_backup_after_the_other() {
     bucket.lock().unwrap().is_locked = false;
     back_up(1).await.unwrap().pruned.unwrap();
     assert!(target.list("locks").await.unwrap().is_empty());
+}
+
+/// Leaves one backup, which needs half of the only pack.
+async fn leave_waste(target: &Target) -> Manifest {
+    let mut cluster = Cluster::default();
+    cluster.pin(0..4, 1000);
+    cluster.pin(4..8, 1000);
+    let first = pushed(target, &cluster, 7).await.manifest;
+    cluster.pins.pop();
+    let second = pushed(target, &cluster, 7).await.manifest;
+    target.delete(&format!("backups/{}.json", first.name)).await.unwrap();
+    let lock = lock::Lock::acquire(target).await.unwrap();
+    lock.hold(snapshot::delete_others(target, &lock, std::slice::from_ref(&second))).await.unwrap();
+    second
+}
+
+#[tokio::test]
+async fn a_pack_that_cannot_be_deleted_is_not_copied() {
+    let locks: [fn(&mut Bucket); 5] = [
+        |bucket| bucket.is_locked = true,
+        |bucket| bucket.undeletable = Some(""),
+        |bucket| bucket.undeletable = Some("a/blocks/"),
+        |bucket| bucket.object_lock = Some(("x-amz-object-lock-retain-until-date", "2999-01-01T00:00:00.000Z")),
+        |bucket| bucket.object_lock = Some(("x-amz-object-lock-legal-hold", "ON")),
+    ];
+    for (number, lock) in locks.into_iter().enumerate() {
+        let (bucket, target) = start().await;
+        leave_waste(&target).await;
+        let packs = bucket.lock().unwrap().packs();
+        lock(&mut bucket.lock().unwrap());
+        for _ in 0..2 {
+            let pruned = prune(&target, &keep_all(), &Progress::default()).await;
+            assert_eq!(bucket.lock().unwrap().packs(), packs, "lock {number}");
+            assert_eq!(pruned.unwrap().freed_bytes, 0);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_pack_is_rewritten_when_its_lock_has_ended() {
+    let (bucket, target) = start().await;
+    let kept = leave_waste(&target).await;
+    bucket.lock().unwrap().is_locked = true;
+    assert_eq!(prune(&target, &keep_all(), &Progress::default()).await.unwrap().freed_bytes, 0);
+    {
+        let mut bucket = bucket.lock().unwrap();
+        bucket.released = bucket.objects.keys().cloned().collect();
+        bucket.object_lock = Some(("x-amz-object-lock-retain-until-date", "2001-01-01T00:00:00.000Z"));
+    }
+    assert!(prune(&target, &keep_all(), &Progress::default()).await.unwrap().freed_bytes > 3000);
+    assert!(verified(&target, &kept, false).await.is_complete());
 }
 
 #[tokio::test]

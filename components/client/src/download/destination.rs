@@ -1,23 +1,27 @@
 //! Decides where a download is saved.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use ipfs_unixfs::content::{BlockSource, ReadError};
 use ipfs_unixfs::{Entity, EntityKind};
 use pinfold_base::Cid;
 
+use super::attributes::OpenFolders;
 use super::blocks::{ClusterBlocks, explain, resolve};
+use super::disk::{Conflict, create_folder, failed};
 use super::names::entry_name;
+use super::parts::Parts;
 use super::path::ContentPath;
-use super::save::parts_folder;
-use super::save::{Conflict, Links, Saved, Saver, Unreadable};
+use super::places::Place;
+use super::save::{AfterFailure, Links, Saved, Saver};
 use crate::connection::Client;
 use crate::failure::{Failure, Outcome};
 use crate::progress::Progress;
 
 impl Client {
     /// Saves a folder as `folder`, or a file in it, and verifies every block. Repeating the call continues an interrupted
-    /// download. Fails at a file that exists with other content; [`Download`] has more choices.
+    /// download. Fails at the first entry that cannot be saved, such as a file that exists with other content.
     pub async fn download(&self, path: &ContentPath, folder: impl Into<PathBuf>) -> Outcome<Saved> {
         let blocks = ClusterBlocks::new(self);
         let (resolved, entity) = resolve(&blocks, path).await?;
@@ -25,10 +29,10 @@ impl Client {
             blocks,
             path,
             name: None,
-            output: Some(folder.into()),
+            output: Output::Folder(folder.into()),
             conflict: Conflict::Refuse,
             links: Links::Inside,
-            unreadable: Unreadable::Stop,
+            after_failure: AfterFailure::Stop,
             explain,
         };
         Ok(download.run(resolved.cid, entity, &()).await?.1)
@@ -44,17 +48,24 @@ pub fn file_name(path: &ContentPath, cid: &Cid) -> Outcome<String> {
     Ok(name)
 }
 
+/// The folder that the user has chosen. It may be a symlink.
+pub enum Output {
+    /// A folder is saved as this folder, and a file in it.
+    Folder(PathBuf),
+    /// Both are saved in this folder.
+    Inside(PathBuf),
+}
+
 /// Saves a file or a folder from any source of blocks.
 pub struct Download<'a, S> {
     pub blocks: S,
     pub path: &'a ContentPath,
     /// What the content is saved as, if not as the last part of its path.
     pub name: Option<String>,
-    /// A file is saved in this folder, and a folder as this folder. The default is the name, in the working directory.
-    pub output: Option<PathBuf>,
+    pub output: Output,
     pub conflict: Conflict,
     pub links: Links,
-    pub unreadable: Unreadable,
+    pub after_failure: AfterFailure,
     /// Turns an error of `blocks` into one for people.
     pub explain: fn(&ContentPath, ReadError) -> Failure,
 }
@@ -62,25 +73,52 @@ pub struct Download<'a, S> {
 impl<S: BlockSource> Download<'_, S> {
     /// `entity` is the content of `cid`. Returns where it has been saved.
     pub async fn run(self, cid: Cid, entity: Entity, progress: &dyn Progress) -> Outcome<(PathBuf, Saved)> {
-        let Download { blocks, path, name, output, conflict, links, unreadable, explain } = self;
+        let Download { blocks, path, name, output, conflict, links, after_failure, explain } = self;
         let name = name.map_or_else(|| file_name(path, &cid), Ok)?;
         let is_folder = match &entity.kind {
             EntityKind::Directory(_) | EntityKind::Shard(_) => true,
             EntityKind::File(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => false,
         };
-        let top = output.unwrap_or_else(|| if is_folder { PathBuf::from(&name) } else { PathBuf::new() });
-        let is_top_new = !top.exists();
-        std::fs::create_dir_all(&top)
-            .map_err(|error| Failure::local(format!("creating the folder {}", top.display()), error))?;
-        let parts = parts_folder(&blocks, cid, (!is_folder).then_some(&name)).await;
-        let saver =
-            Saver { blocks, path, top: top.clone(), parts, conflict, links, unreadable, explain, is_top_new, progress };
+        let (top, is_top_new) = match output {
+            Output::Inside(parent) if is_folder => {
+                create_chosen_folder(&parent)?;
+                let place = Place::alone(parent.join(&name));
+                let was_folder = place.path.symlink_metadata().is_ok_and(|found| found.is_dir());
+                create_folder(&place, conflict).map_err(|error| failed(&place.path, error))?;
+                (place.path, !was_folder)
+            }
+            Output::Inside(folder) | Output::Folder(folder) => {
+                let is_new = !folder.exists();
+                create_chosen_folder(&folder)?;
+                (folder, is_new)
+            }
+        };
+        let parts = Parts::choose(&top, &blocks, cid, (!is_folder).then_some(&name)).await;
+        let saver = Saver {
+            blocks,
+            path,
+            top: top.clone(),
+            parts,
+            conflict,
+            links,
+            after_failure: if is_folder { after_failure } else { AfterFailure::Stop },
+            explain,
+            is_top_new,
+            progress,
+            open_folders: OpenFolders::default(),
+            attributes_warning: Once::new(),
+        };
         if is_folder {
             Ok((top, saver.save_folder(cid).await?))
         } else {
             Ok((top.join(&name), saver.save_file_as(&name, &cid, entity).await?))
         }
     }
+}
+
+fn create_chosen_folder(folder: &Path) -> Outcome {
+    std::fs::create_dir_all(folder)
+        .map_err(|error| Failure::local(format!("creating the folder {}", folder.display()), error))
 }
 
 /// About how many bytes a download will save. The size of a large folder is not known before all of it has been read.

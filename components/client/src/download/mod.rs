@@ -6,9 +6,14 @@
 mod attributes;
 mod blocks;
 mod destination;
+mod disk;
 mod names;
+mod parts;
 mod path;
+mod places;
 mod save;
+#[cfg(test)]
+mod tests;
 mod verify;
 
 pub use path::ContentPath;
@@ -18,7 +23,9 @@ pub use save::Saved;
 #[doc(hidden)]
 pub use self::{
     blocks::{ClusterBlocks, explain, resolve},
-    destination::{Download, expected_bytes, file_name},
-    save::{Conflict, Links, Unreadable},
+    destination::{Download, Output, expected_bytes, file_name},
+    disk::Conflict,
+    places::Place,
+    save::{AfterFailure, Links},
     verify::{is_leaf_with, verified_bytes},
 };

@@ -1,4 +1,4 @@
-//! Saves files and folders. A file is first written to the folder [`PARTS`], and moved to its final place when it is
+//! Saves files and folders. A file is first written to the folder of [`Parts`], and moved to its final place when it is
 //! complete and verified.
 
 use std::collections::HashSet;
@@ -7,26 +7,26 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
-use futures::stream::FuturesUnordered;
+use futures::stream::{self, FuturesUnordered};
 use futures::{StreamExt as _, TryStreamExt as _};
-use ipfs_unixfs::content::resolve;
 use ipfs_unixfs::content::{BlockSource, ReadError, list, load, read_file};
-use ipfs_unixfs::{Attributes, Child, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Shard, Verified, codec};
-use multihash_codetable::{Code, MultihashDigest as _};
-use pinfold_base::{Cid, Code as ErrorCode, Error};
+use ipfs_unixfs::{Attributes, Child, Entity, EntityKind, FileNode, Link, MAX_BLOCK_BYTES, Shard, Verified};
+use pinfold_base::{Cid, Code, Error};
 use pinfold_proto::phrases::OUT_OF_REACH;
 use tokio::sync::Semaphore;
 
-use super::attributes::restore;
+use super::attributes::{OpenFolders, restore};
+use super::disk::{Conflict, create_folder, create_link, failed, install};
 use super::names::{entry_name, stays_inside};
+use super::parts::Parts;
 use super::path::ContentPath;
+use super::places::Place;
 use super::verify::{is_leaf_with, verified_bytes};
 use crate::failure::{Failure, Outcome};
 use crate::progress::Progress;
 
-/// Folder for incomplete files, inside the destination folder. It is removed when it is empty. See [`parts_folder`].
-const PARTS: &str = ".ctl-get";
 /// Maximum number of entries in a group. The entries of a group are saved one after the other.
 const GROUP_ENTRIES: usize = 32;
 /// Number of groups that are saved in parallel, and of folders from which they come.
@@ -37,13 +37,7 @@ const PARALLEL_LARGE_FILES: usize = 4;
 const REQUEST_BYTES: u64 = 1024 * 1024;
 /// Estimated size of the root block of a file that has several blocks.
 const INNER_NODE_BYTES: u64 = 16 * 1024;
-
-/// What to do if a file already exists and has other content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Conflict {
-    Refuse,
-    Replace,
-}
+const OTHER_CONTENT: &str = "this path exists and has other content";
 
 /// Which symlinks are created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,9 +46,9 @@ pub enum Links {
     All,
 }
 
-/// What to do with an entry of a folder whose blocks are missing or damaged.
+/// What to do with an entry of a folder whose blocks are missing or damaged, or that the disk does not take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unreadable {
+pub enum AfterFailure {
     Stop,
     /// Name it, and go on with the others.
     Skip,
@@ -67,15 +61,17 @@ pub struct Saver<'a, S> {
     pub path: &'a ContentPath,
     /// The destination folder.
     pub top: PathBuf,
-    /// The name of the folder for incomplete files.
-    pub parts: String,
+    pub parts: Parts,
     pub conflict: Conflict,
     pub links: Links,
-    pub unreadable: Unreadable,
+    pub after_failure: AfterFailure,
     pub explain: fn(&ContentPath, ReadError) -> Failure,
     /// Whether this download has created the destination folder. Otherwise, the folder keeps its attributes.
     pub is_top_new: bool,
     pub progress: &'a dyn Progress,
+    pub open_folders: OpenFolders,
+    /// A file system without attributes would cause a warning for each entry.
+    pub attributes_warning: Once,
 }
 
 /// The result of saving some entries.
@@ -87,13 +83,13 @@ pub struct Saved {
     pub unchanged_files: u64,
     /// Number of entries that could not be read.
     pub skipped: u64,
+    /// Number of entries that the disk has not taken.
+    #[doc(hidden)]
+    pub refused: u64,
     /// Folders whose entries are not saved yet.
     folders: Vec<(PathBuf, Cid)>,
     /// Symlinks with their targets. They are created at the end, so that nothing is written through them.
     links: Vec<Symlink>,
-    /// Folders with attributes, parents first. They get them at the end, because saving an entry needs the permission
-    /// to write, and changes the time.
-    attributes: Vec<(PathBuf, Attributes)>,
 }
 
 /// Limits the parallel work of all folders together.
@@ -104,9 +100,28 @@ struct Turns {
 
 #[derive(Debug)]
 struct Symlink {
-    path: PathBuf,
+    place: Place,
+    cid: Cid,
     target: PathBuf,
     attributes: Attributes,
+}
+
+/// Why a file could not be written.
+enum WriteError {
+    Content(ReadError),
+    Disk(io::Error),
+}
+
+impl From<ReadError> for WriteError {
+    fn from(error: ReadError) -> WriteError {
+        WriteError::Content(error)
+    }
+}
+
+impl From<io::Error> for WriteError {
+    fn from(error: io::Error) -> WriteError {
+        WriteError::Disk(error)
+    }
 }
 
 impl Saved {
@@ -120,9 +135,9 @@ impl Saved {
         self.bytes += other.bytes;
         self.unchanged_files += other.unchanged_files;
         self.skipped += other.skipped;
+        self.refused += other.refused;
         self.folders.extend(other.folders);
         self.links.extend(other.links);
-        self.attributes.extend(other.attributes);
     }
 
     fn unchanged(&mut self, bytes: u64) {
@@ -136,7 +151,9 @@ impl<S: BlockSource> Saver<'_, S> {
     /// Saves a file or a symlink in the destination folder.
     pub async fn save_file_as(&self, name: &str, cid: &Cid, entity: Entity) -> Outcome<Saved> {
         let mut saved = Saved::default();
-        self.save_entity(self.entry(&self.top, name.as_bytes())?, cid, entity, &mut saved).await?;
+        let place = Place::alone(self.top.join(self.checked_name(&self.top, name.as_bytes())?));
+        self.open_folders.unlock(&self.top, Attributes::default(), self.conflict);
+        self.save_entity(place, cid, entity, &mut saved).await?;
         self.finish(saved)
     }
 
@@ -161,23 +178,37 @@ impl<S: BlockSource> Saver<'_, S> {
     async fn save_entries(&self, folder: PathBuf, cid: Cid, turns: &Turns) -> Outcome<Saved> {
         let mut saved = Saved::default();
         let Entity { kind, attributes, .. } = load(&self.blocks, &cid).await.map_err(|error| self.unread(error))?;
-        if attributes != Attributes::default() && (self.is_top_new || folder != self.top) {
-            saved.attributes.push((folder.clone(), attributes));
+        self.open_folders.unlock(&folder, attributes, self.conflict);
+        if self.is_top_new || folder != self.top {
+            self.open_folders.set_later(&folder, attributes);
         }
-        let kind = match kind {
-            EntityKind::Shard(shard) if self.unreadable == Unreadable::Skip => {
-                EntityKind::Directory(self.readable_entries(shard, &folder, &mut saved).await?)
+        let entries = match kind {
+            EntityKind::Shard(shard) if self.after_failure == AfterFailure::Skip => {
+                self.readable_entries(shard, &folder, &mut saved).await?
             }
-            other => other,
+            other => list(self.blocks.clone(), other).try_collect().await.map_err(|error| self.unread(error))?,
         };
 
-        let groups = list(self.blocks.clone(), kind).ready_chunks(GROUP_ENTRIES);
-        let saving = groups.map(|entries| self.save_group(&folder, entries, turns)).buffer_unordered(PARALLEL_GROUPS);
+        let groups = stream::iter(self.place_entries(&folder, entries, &mut saved)?).chunks(GROUP_ENTRIES);
+        let saving = groups.map(|entries| self.save_group(entries, turns)).buffer_unordered(PARALLEL_GROUPS);
         let mut saving = std::pin::pin!(saving);
         while let Some(group) = saving.try_next().await? {
             saved.add(group);
         }
         Ok(saved)
+    }
+
+    /// Leaves out the entries whose names cannot be used.
+    fn place_entries(&self, folder: &Path, entries: Vec<Link>, saved: &mut Saved) -> Outcome<Vec<(Place, Link)>> {
+        let mut usable = Vec::with_capacity(entries.len());
+        for entry in entries {
+            match self.checked_name(folder, &entry.name) {
+                Ok(_) => usable.push(entry),
+                Err(failure) => self.skip(folder, failure, saved)?,
+            }
+        }
+        let names: Vec<&OsStr> = usable.iter().map(|entry| OsStr::from_bytes(&entry.name)).collect();
+        Ok(Place::all_in(folder, &names).into_iter().zip(usable).collect())
     }
 
     /// Unlike [`list`], goes on after a node of a sharded folder that cannot be read.
@@ -204,30 +235,27 @@ impl<S: BlockSource> Saver<'_, S> {
     }
 
     fn finish(&self, mut saved: Saved) -> Outcome<Saved> {
-        for Symlink { path, target, attributes } in std::mem::take(&mut saved.links) {
-            self.save_link(&path, &target, attributes)?;
+        for link in std::mem::take(&mut saved.links) {
+            if let Err(error) = self.save_link(&link) {
+                self.skip(&link.place.path, failed(&link.place.path, error), &mut saved)?;
+            }
         }
-        // Ignore errors: the folder may not exist, or still contain files of another incomplete download.
-        let _ = std::fs::remove_dir(self.top.join(&self.parts));
-        for (folder, attributes) in saved.attributes.drain(..).rev() {
-            restore(&folder, attributes).map_err(|error| failed(&folder, error))?;
-        }
+        self.parts.remove_if_empty();
+        self.open_folders.close(|folder, attributes| self.set_attributes(folder, attributes));
         Ok(saved)
     }
 
-    async fn save_group(&self, folder: &Path, entries: Vec<Result<Link, ReadError>>, turns: &Turns) -> Outcome<Saved> {
+    async fn save_group(&self, entries: Vec<(Place, Link)>, turns: &Turns) -> Outcome<Saved> {
         let _turn = turns.groups.acquire().await;
         let mut saved = Saved::default();
         let mut missing = Vec::new();
-        for entry in entries {
-            let entry = entry.map_err(|error| self.unread(error))?;
-            let path = self.entry(folder, &entry.name)?;
-            match saved_leaf(&path, &entry.cid) {
+        for (place, entry) in entries {
+            match saved_leaf(&place, &entry.cid) {
                 Some(bytes) => {
                     saved.unchanged(bytes);
                     self.progress.advance(bytes);
                 }
-                None => missing.push((path, entry)),
+                None => missing.push((place, entry)),
             }
         }
         let mut missing = missing.as_slice();
@@ -237,21 +265,21 @@ impl<S: BlockSource> Saver<'_, S> {
             let found = match self.blocks.blocks(cids).await {
                 Ok(found) => found,
                 Err(error) => {
-                    self.skip(&missing[0].0, self.unread(error.into()), &mut saved)?;
+                    self.skip(&missing[0].0.path, self.unread(error.into()), &mut saved)?;
                     missing = &missing[1..];
                     continue;
                 }
             };
             let (now, later) = missing.split_at(found.len());
-            for ((path, entry), block) in now.iter().zip(&found) {
+            for ((place, entry), block) in now.iter().zip(&found) {
                 let is_large = entry.dag_bytes > MAX_BLOCK_BYTES as u64;
                 let _turn = if is_large { Some(turns.large_files.acquire().await) } else { None };
                 let result = match decode(block) {
-                    Ok(entity) => self.save_entity(path.clone(), &entry.cid, entity, &mut saved).await,
+                    Ok(entity) => self.save_entity(place.clone(), &entry.cid, entity, &mut saved).await,
                     Err(error) => Err(self.unread(error)),
                 };
                 if let Err(failure) = result {
-                    self.skip(path, failure, &mut saved)?;
+                    self.skip(&place.path, failure, &mut saved)?;
                 }
             }
             missing = later;
@@ -263,157 +291,162 @@ impl<S: BlockSource> Saver<'_, S> {
         (self.explain)(self.path, error)
     }
 
-    /// Fails unless the failure is about the content of this entry, and such entries are skipped.
+    /// Fails unless the failure is about this entry alone, and such entries are skipped.
     fn skip(&self, path: &Path, failure: Failure, saved: &mut Saved) -> Outcome {
         let is_about_content = |error: &Error| {
-            matches!(error.code, ErrorCode::NotFound | ErrorCode::Rejected) || error.message.contains(OUT_OF_REACH)
+            matches!(error.code, Code::NotFound | Code::Rejected) || error.message.contains(OUT_OF_REACH)
         };
         match failure {
-            Failure::Api(error) if self.unreadable == Unreadable::Skip && is_about_content(&error) => {
+            Failure::Api(error) if self.after_failure == AfterFailure::Skip && is_about_content(&error) => {
                 self.progress.warn(&format!("cannot save {}: {error}", path.display()));
                 saved.skipped += 1;
+                Ok(())
+            }
+            Failure::Local { message, .. } if self.after_failure == AfterFailure::Skip => {
+                self.progress.warn(&format!("cannot save {}: {message}", path.display()));
+                saved.refused += 1;
                 Ok(())
             }
             other => Err(other),
         }
     }
 
-    /// Returns the path of an entry. Fails if its name could lead out of the folder.
-    fn entry(&self, folder: &Path, name: &[u8]) -> Outcome<PathBuf> {
-        let path = entry_name(name).map(|name| folder.join(name));
-        path.filter(|path| *path != self.top.join(&self.parts)).ok_or_else(|| {
+    /// Fails if the name of an entry could lead out of its folder.
+    fn checked_name<'n>(&self, folder: &Path, name: &'n [u8]) -> Outcome<&'n OsStr> {
+        entry_name(name).filter(|name| folder.join(name) != self.parts.folder).ok_or_else(|| {
             let name = String::from_utf8_lossy(name);
             let why = format!("the name {name:?} cannot be used for a file; `ctl export` saves the content as it is");
             Failure::local(format!("saving {}", folder.display()), why)
         })
     }
 
-    async fn save_entity(&self, path: PathBuf, cid: &Cid, entity: Entity, saved: &mut Saved) -> Outcome {
+    async fn save_entity(&self, place: Place, cid: &Cid, entity: Entity, saved: &mut Saved) -> Outcome {
         match entity.kind {
-            EntityKind::File(node) => self.save_file(&path, cid, &node, entity.attributes, saved).await,
+            EntityKind::File(node) => match self.save_file(&place, cid, &node, entity.attributes, saved).await {
+                Ok(()) => Ok(()),
+                Err(WriteError::Content(error)) => Err(self.unread(error)),
+                Err(WriteError::Disk(error)) => Err(failed(&place.path, error)),
+            },
             EntityKind::Directory(_) | EntityKind::Shard(_) => {
-                create_folder(&path).map_err(|error| failed(&path, error))?;
-                saved.folders.push((path, *cid));
+                create_folder(&place, self.conflict).map_err(|error| failed(&place.path, error))?;
+                saved.folders.push((place.path, *cid));
                 Ok(())
             }
             EntityKind::Symlink { target } => {
                 let target = OsStr::from_bytes(&target).into();
-                saved.links.push(Symlink { path, target, attributes: entity.attributes });
+                saved.links.push(Symlink { place, cid: *cid, target, attributes: entity.attributes });
                 Ok(())
             }
             EntityKind::Other(_) => {
                 let why = "this is neither a file nor a folder; use `ctl export` to save it";
-                Err(Failure::local(format!("saving {}", path.display()), why))
+                Err(Failure::local(format!("saving {}", place.path.display()), why))
             }
         }
     }
 
     async fn save_file(
         &self,
-        path: &Path,
+        place: &Place,
         cid: &Cid,
         node: &FileNode,
         attributes: Attributes,
         saved: &mut Saved,
-    ) -> Outcome {
+    ) -> Result<(), WriteError> {
         let size = node.size_bytes();
-        match std::fs::symlink_metadata(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(path, error)),
-            Ok(found) => {
-                if found.is_file() && found.len() == size && self.verified(path, node).await? == size {
-                    saved.unchanged(size);
-                    self.progress.advance(size);
-                    return Ok(());
-                }
-                self.check_conflict(path)?;
+        if let Some(earlier) = place.earlier()? {
+            if earlier.is_file()
+                && earlier.len() == size
+                && let Ok(file) = File::open(&place.path)
+                && verified_bytes(&self.blocks, node, &file).await? == size
+            {
+                self.update_attributes(&place.path, attributes);
+                saved.unchanged(size);
+                self.progress.advance(size);
+                return Ok(());
             }
+            self.conflict.check(OTHER_CONTENT)?;
         }
-        let part = self.part(path, cid).map_err(|error| failed(path, error))?;
-        self.write(&part, node).await?;
-        restore(&part, attributes).map_err(|error| failed(path, error))?;
-        std::fs::rename(&part, path).map_err(|error| failed(path, error))?;
+
+        let part = self.parts.prepare(&place.path, cid)?;
+        let written = self.write(&part, node).await;
+        if let Err(WriteError::Disk(error)) = &written
+            && self.after_failure == AfterFailure::Skip
+        {
+            self.parts.give_up(&part, error);
+        }
+        written?;
+        self.install(&part, place, attributes)?;
         saved.files += 1;
         saved.bytes += size;
         Ok(())
     }
 
-    async fn verified(&self, path: &Path, node: &FileNode) -> Outcome<u64> {
-        let file = File::open(path).map_err(|error| failed(path, error))?;
-        verified_bytes(&self.blocks, node, &file).await.map_err(|error| self.unread(error))
-    }
-
     /// Writes a file, or completes it after an interrupted download.
-    async fn write(&self, part: &Path, node: &FileNode) -> Outcome {
-        let unwritable = |error: io::Error| failed(part, error);
-        let open = OpenOptions::new().read(true).append(true).create(true).open(part);
-        let mut file = open.map_err(unwritable)?;
-        let start = self.verified(part, node).await?;
-        file.set_len(start).map_err(unwritable)?;
+    async fn write(&self, part: &Path, node: &FileNode) -> Result<(), WriteError> {
+        let mut file = OpenOptions::new().read(true).append(true).create(true).open(part)?;
+        let start = verified_bytes(&self.blocks, node, &file).await?;
+        file.set_len(start)?;
+        self.parts.check_space(node.size_bytes().saturating_sub(start))?;
         self.progress.advance(start);
         let mut content = std::pin::pin!(read_file(self.blocks.clone(), node, start..node.size_bytes()));
-        while let Some(data) = content.try_next().await.map_err(|error| self.unread(error))? {
-            file.write_all(&data).map_err(unwritable)?;
+        while let Some(data) = content.try_next().await? {
+            file.write_all(&data)?;
             self.progress.advance(data.len() as u64);
         }
         Ok(())
     }
 
-    /// Returns the path at which a file is stored until it is complete. The same download always uses the same path, so
-    /// it can continue after an interruption.
-    fn part(&self, path: &Path, cid: &Cid) -> io::Result<PathBuf> {
-        let parts = self.top.join(&self.parts);
-        create_folder(&parts)?;
-        let identity = [path.strip_prefix(&self.top).unwrap_or(path).as_os_str().as_bytes(), &cid.to_bytes()].concat();
-        Ok(parts.join(Cid::new_v1(codec::RAW, Code::Sha2_256.digest(&identity)).to_string()))
-    }
-
-    fn save_link(&self, path: &Path, target: &Path, attributes: Attributes) -> Outcome {
-        let folder = path.parent().and_then(|folder| folder.strip_prefix(&self.top).ok());
+    fn save_link(&self, link: &Symlink) -> io::Result<()> {
+        let Symlink { place, cid, target, attributes } = link;
+        let folder = place.path.parent().and_then(|folder| folder.strip_prefix(&self.top).ok());
         let is_inside = folder.is_some_and(|folder| stays_inside(folder.components().count(), target));
         if self.links == Links::Inside && !is_inside {
             self.progress.warn(&format!(
                 "skipped the link {}: it leads out of the folder, to {target:?}; --all-links creates it",
-                path.display()
+                place.path.display()
             ));
             return Ok(());
         }
-        match std::fs::symlink_metadata(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(path, error)),
-            Ok(_) if std::fs::read_link(path).is_ok_and(|existing| existing == target) => return Ok(()),
-            Ok(_) => {
-                self.check_conflict(path)?;
-                std::fs::remove_file(path).map_err(|error| failed(path, error))?;
+        if place.earlier()?.is_some() {
+            if std::fs::read_link(&place.path).is_ok_and(|existing| existing == *target) {
+                self.update_attributes(&place.path, *attributes);
+                return Ok(());
             }
+            self.conflict.check(OTHER_CONTENT)?;
         }
-        std::os::unix::fs::symlink(target, path).map_err(|error| failed(path, error))?;
-        restore(path, attributes).map_err(|error| failed(path, error))
+        // What the link replaces stays if the file system has no links.
+        let part = self.parts.prepare(&place.path, cid)?;
+        create_link(&part, target)?;
+        self.install(&part, place, *attributes)
     }
 
-    fn check_conflict(&self, path: &Path) -> Outcome {
-        match self.conflict {
-            Conflict::Replace => Ok(()),
-            Conflict::Refuse => Err(Failure::local(
-                format!("saving {}", path.display()),
-                "the file exists and has other content; use --force to replace it, or save into another folder",
-            )),
+    fn install(&self, part: &Path, place: &Place, attributes: Attributes) -> io::Result<()> {
+        if let Err(error) = restore(part, attributes) {
+            self.warn_of_attributes(&place.path, &error);
+        }
+        install(part, place, self.progress).inspect_err(|error| self.parts.give_up(part, error))
+    }
+
+    /// For an entry whose content is unchanged.
+    fn update_attributes(&self, path: &Path, attributes: Attributes) {
+        if self.conflict == Conflict::Replace {
+            self.set_attributes(path, attributes);
         }
     }
-}
 
-/// Returns a name for the folder of incomplete files that the content `root` does not have. No content contains its own
-/// CID. `file_name` is `None` for a folder.
-pub async fn parts_folder(blocks: &impl BlockSource, root: Cid, file_name: Option<&str>) -> String {
-    let is_taken = match file_name {
-        Some(name) => name == PARTS,
-        None => resolve(blocks, root, &[PARTS]).await.is_ok(),
-    };
-    if is_taken { format!("{PARTS}-{root}") } else { PARTS.to_owned() }
-}
+    fn set_attributes(&self, path: &Path, attributes: Attributes) {
+        if let Err(error) = restore(path, attributes) {
+            self.warn_of_attributes(path, &error);
+        }
+    }
 
-fn failed(path: &Path, error: io::Error) -> Failure {
-    Failure::local(format!("saving {}", path.display()), error)
+    fn warn_of_attributes(&self, path: &Path, error: &io::Error) {
+        self.attributes_warning.call_once(|| {
+            let path = path.display();
+            self.progress
+                .warn(&format!("cannot set the permissions or the time of {path}, and maybe of others: {error}"));
+        });
+    }
 }
 
 fn decode(block: &Verified) -> Result<Entity, ReadError> {
@@ -421,12 +454,12 @@ fn decode(block: &Verified) -> Result<Entity, ReadError> {
 }
 
 /// Returns the size of the file if its content matches this block. The block then need not be fetched.
-fn saved_leaf(path: &Path, cid: &Cid) -> Option<u64> {
-    let found = std::fs::symlink_metadata(path).ok()?;
+fn saved_leaf(place: &Place, cid: &Cid) -> Option<u64> {
+    let found = place.earlier().ok()??;
     if !found.is_file() || found.len() > MAX_BLOCK_BYTES as u64 {
         return None;
     }
-    let data = std::fs::read(path).ok()?.into();
+    let data = std::fs::read(&place.path).ok()?.into();
     is_leaf_with(cid, &data).then_some(found.len())
 }
 
@@ -441,19 +474,6 @@ fn requested_together(dag_bytes: impl Iterator<Item = u64>) -> usize {
     sums.take_while(|sum| *sum <= REQUEST_BYTES).count().max(1)
 }
 
-/// Creates a folder unless it exists. Refuses symlinks, which could lead anywhere.
-fn create_folder(path: &Path) -> io::Result<()> {
-    match std::fs::create_dir(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match std::fs::symlink_metadata(path)?.is_dir() {
-            true => Ok(()),
-            false => {
-                Err(io::Error::other("this path exists and is not a folder; remove it, or save into another folder"))
-            }
-        },
-        created => created,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -464,15 +484,5 @@ mod tests {
         assert_eq!(requested_together([1000; 32].into_iter()), 32);
         assert_eq!(requested_together([u64::MAX; 32].into_iter()), 32);
         assert_eq!(requested_together([2_000_000, 1].into_iter()), 1);
-    }
-
-    #[test]
-    fn a_symlink_is_not_taken_for_a_folder() {
-        let outer = tempfile::tempdir().unwrap();
-        let (folder, link) = (outer.path().join("folder"), outer.path().join("link"));
-        create_folder(&folder).unwrap();
-        create_folder(&folder).unwrap();
-        std::os::unix::fs::symlink(&folder, &link).unwrap();
-        assert!(create_folder(&link).is_err());
     }
 }

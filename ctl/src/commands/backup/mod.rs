@@ -3,6 +3,7 @@
 mod batch;
 mod files;
 pub mod installed;
+mod lookup;
 mod names;
 mod objects;
 mod pinset;
@@ -12,17 +13,23 @@ mod restore;
 mod stored;
 mod users;
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pinfold_backup::{Gaps, Keep, Manifest, Progress, Pruned, Target};
+use pinfold_backup::{Gaps, Keep, Manifest, Progress, Pruned, Snapshot, Target};
 use pinfold_common::Error;
 
-use crate::cli::{self, ContentPath, Encoding, Global};
+use self::lookup::Versions;
+use crate::cli::{self, Encoding, Global};
 use crate::client::{Failure, Outcome};
+use crate::named::ContentArg;
 use crate::{output, progress};
 
 /// Interval between updates of the progress bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// Free space below which temporary files go to [`MEMORY_FOLDER`].
+const MIN_SCRATCH_BYTES: u64 = 64 << 20;
+const MEMORY_FOLDER: &str = "/dev/shm";
 
 const UNKNOWN_GAPS: &str = "this backup lacked some blocks when it was made, but has no list of them, so every block \
     that it lacks now counts as lost";
@@ -40,7 +47,7 @@ pub enum Backup {
     /// List the backups in a target, or the contacted peer's own backups, newest first
     #[command(after_help = TARGETS)]
     Ls { target: Option<String> },
-    /// List the pins of a backup in a target
+    /// List the pins of a backup in a target, and the versions of names that they are
     #[command(after_help = TARGETS)]
     Pins(Choice),
     /// Read and hash everything that a backup in a target needs
@@ -117,15 +124,15 @@ pub struct BackupPush {
 #[derive(Clone, Debug, clap::Args)]
 pub struct BackupRestore {
     /// A target. Or the folder of a backup of the pinset, or its name as shown by `ctl backup ls`
-    pub backup: std::path::PathBuf,
-    /// Restore only these pins from the target [default: all pins, and the users if the cluster has none]. With --to,
-    /// a path such as <cid>/photos/one.jpg is allowed too
+    pub backup: PathBuf,
+    /// Restore only these pins from the target: CIDs, or names such as photos or photos@3 [default: all pins, and the
+    /// users if the cluster has none]. With --to, a path such as photos@3/2026/one.jpg is allowed too
     #[arg(value_name = "CID")]
-    pub cids: Vec<ContentPath>,
+    pub cids: Vec<ContentArg>,
     /// Save files instead of restoring pins; this needs no cluster. A single folder is saved as DIR, and everything else
     /// as DIR/<name>
-    #[arg(long, value_name = "DIR", requires = "cids", conflicts_with = "name")]
-    pub to: Option<std::path::PathBuf>,
+    #[arg(long, value_name = "DIR", requires = "cids")]
+    pub to: Option<PathBuf>,
     /// With --to, also create symlinks that lead out of the folder
     #[arg(long, requires = "to")]
     pub all_links: bool,
@@ -140,7 +147,7 @@ pub struct BackupRestore {
     /// pins, names and keys back
     #[arg(long, value_name = "USER,…", value_delimiter = ',', conflicts_with = "to")]
     pub give_back: Vec<String>,
-    /// Do not ask for confirmation. With --to, replace existing files whose content differs
+    /// Do not ask for confirmation. With --to, replace what differs, as `ctl get --force` does
     #[arg(short, long)]
     pub force: bool,
 }
@@ -169,12 +176,6 @@ async fn run_restore(global: &Global, encoding: Encoding, arguments: BackupResto
     if let Some(folder) = &arguments.to {
         return files::run(encoding, &open(&target).await?, &arguments, folder).await;
     }
-    if let Some(path) = arguments.cids.iter().find(|path| !path.segments.is_empty()) {
-        return Err(Failure::local(
-            "restoring",
-            format_args!("{path} is not a pin; to save it as a file, add --to <folder>"),
-        ));
-    }
     if !Target::is_named_by(&target)
         && arguments.cids.is_empty()
         && arguments.name.is_none()
@@ -184,9 +185,8 @@ async fn run_restore(global: &Global, encoding: Encoding, arguments: BackupResto
         return pinset::restore(global, &arguments);
     }
     let choice = Choice { target, name: arguments.name };
-    let cids = arguments.cids.into_iter().map(|path| path.root);
-    restore::run(&global.connect().await?, encoding, &choice, cids.collect(), arguments.add_users, &arguments.give_back)
-        .await
+    let client = global.connect().await?;
+    restore::run(&client, encoding, &choice, &arguments.cids, arguments.add_users, &arguments.give_back).await
 }
 
 fn failed(error: Error) -> Failure {
@@ -194,7 +194,20 @@ fn failed(error: Error) -> Failure {
 }
 
 async fn open(target: &str) -> Outcome<Target> {
-    Target::open(target, &std::env::temp_dir()).await.map_err(failed)
+    Target::open(target, &scratch_folder()).await.map_err(failed)
+}
+
+/// The folder for temporary files. The usual one may be on the full disk that pruning is to free.
+fn scratch_folder() -> PathBuf {
+    let free_bytes = |folder: &Path| {
+        rustix::fs::statvfs(folder).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)).unwrap_or_default()
+    };
+    let usual = std::env::temp_dir();
+    let memory = Path::new(MEMORY_FOLDER);
+    if free_bytes(&usual) < MIN_SCRATCH_BYTES.min(free_bytes(memory)) && tempfile::tempfile_in(memory).is_ok() {
+        return memory.to_owned();
+    }
+    usual
 }
 
 impl Choice {
@@ -220,18 +233,21 @@ async fn with_bar<T>(encoding: Encoding, total: Option<u64>, progress: &Progress
     }
 }
 
-/// Such as "3 blocks, needed by Qm…".
-fn gaps_text(gaps: &Gaps) -> String {
-    format!("{}, needed by {}", output::count(gaps.blocks, "block"), gap_pins(gaps).join(", "))
+/// The versions in a backup, to describe its gaps. Without a readable list, the CIDs must do.
+async fn versions_for(gaps: [&Gaps; 2], target: &Target, manifest: &Manifest) -> Versions {
+    if gaps.iter().all(|gaps| gaps.blocks == 0) {
+        return Versions::default();
+    }
+    Snapshot::fetch(target, manifest.clone()).await.map(|snapshot| Versions::of(&snapshot)).unwrap_or_default()
 }
 
 fn gap_pins(gaps: &Gaps) -> Vec<String> {
     gaps.pins.iter().map(ToString::to_string).collect()
 }
 
-fn note_unfinished(gaps: &Gaps) {
+fn note_unfinished(gaps: &Gaps, versions: &Versions) {
     if gaps.blocks > 0 {
-        output::note(format_args!("without content that the cluster did not have: {}", gaps_text(gaps)));
+        output::note(format_args!("without content that the cluster did not have: {}", versions.gaps_text(gaps)));
     }
 }
 
@@ -239,6 +255,13 @@ fn note_kept_blocks(pruned: &Pruned) {
     if pruned.unreadable_packs > 0 {
         let packs = output::count(pruned.unreadable_packs, "archived or damaged pack");
         output::note(format_args!("removed content stays in {packs}; see `ctl backup verify`"));
+    }
+    if pruned.locked_packs > 0 {
+        output::note(format_args!(
+            "removed content stays in {}, because the bucket is locked or this key may not delete files; a later \
+             `ctl backup prune` tries again",
+            output::count(pruned.locked_packs, "pack")
+        ));
     }
     if let Some(name) = &pruned.blocks_kept_for {
         output::note(format_args!(

@@ -13,7 +13,7 @@ use pinfold_proto::api;
 use pinfold_proto::types::RecordBackupCall;
 use serde_json::json;
 
-use super::{BackupPush, failed, gap_pins, gaps_text, note_kept_blocks, note_unfinished, with_bar};
+use super::{BackupPush, failed, gap_pins, note_kept_blocks, note_unfinished, versions_for, with_bar};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, count, size_text};
@@ -107,7 +107,8 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
             }
         }
     }
-    note_unfinished(&pushed.unfinished);
+    let versions = versions_for([&pushed.missing, &pushed.unfinished], &target, manifest).await;
+    note_unfinished(&pushed.unfinished, &versions);
     if let Some(pruned) = pruned {
         note_kept_blocks(pruned);
     }
@@ -120,7 +121,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: BackupPush) -> 
     if !manifest.is_complete() {
         let why = format!(
             "the backup is incomplete, because no available peer has {}; see `ctl health`",
-            gaps_text(&pushed.missing)
+            versions.gaps_text(&pushed.missing)
         );
         return Err(Failure::local("backing up", why));
     }

@@ -21,12 +21,14 @@ use prost::Message as _;
 use serde_json::json;
 
 use super::batch::Batch;
+use super::lookup::{self, Versions};
 use super::names::SavedNames;
 use super::present::{readable, statuses};
-use super::{Choice, UNKNOWN_GAPS, failed, gaps_text, objects};
+use super::{Choice, UNKNOWN_GAPS, failed, objects};
 use super::{present, users};
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::named::ContentArg;
 use crate::output::{self, count, size_text};
 use crate::progress;
 
@@ -77,18 +79,29 @@ struct Restore {
     damaged_blocks: u64,
 }
 
-/// Restores all pins if `cids` is empty.
+fn chosen_cids(target: &str, snapshot: &mut Snapshot, chosen: &[ContentArg]) -> Outcome<BTreeSet<Cid>> {
+    let paths = lookup::resolve(target, snapshot, chosen)?;
+    if let Some(path) = paths.iter().find(|path| !path.segments.is_empty()) {
+        let why = format!("{path} is not a pin; to save it as a file, add --to <folder>");
+        return Err(Failure::local("restoring", why));
+    }
+    Ok(paths.into_iter().map(|path| path.root).collect())
+}
+
+/// Restores all pins if none is `chosen`.
 pub async fn run(
     client: &Client,
     encoding: Encoding,
     choice: &Choice,
-    cids: BTreeSet<Cid>,
+    chosen: &[ContentArg],
     add_users: Option<Vec<String>>,
     give_back: &[String],
 ) -> Outcome {
     let (target, manifest) = choice.open().await?;
     let mut snapshot = Snapshot::fetch(&target, manifest).await.map_err(failed)?;
     users::check(&snapshot.accounts, add_users.as_deref().unwrap_or_default())?;
+    let cids = chosen_cids(&choice.target, &mut snapshot, chosen)?;
+    let versions = Versions::of(&snapshot);
     let is_chosen = !cids.is_empty();
     let name = snapshot.manifest.name.clone();
     let is_wanted = |pin: &Pin| !is_chosen || cids.contains(&pin.cid);
@@ -194,7 +207,7 @@ pub async fn run(
     if restore.refused == 0 {
         names.note_versions();
     }
-    restore.report(encoding, &name, users)
+    restore.report(encoding, &name, users, &versions)
 }
 
 impl Restore {
@@ -340,7 +353,7 @@ impl Restore {
         self.damaged_blocks > 0 || self.lost_blocks > 0 || self.reader.withheld.is_some()
     }
 
-    fn report(&self, encoding: Encoding, name: &str, users: usize) -> Outcome {
+    fn report(&self, encoding: Encoding, name: &str, users: usize, versions: &Versions) -> Outcome {
         match encoding {
             Encoding::Json => output::print_json(&json!({
                 "name": name, "pins": self.pins, "size": self.bytes, "skipped": self.skipped, "expired": self.expired,
@@ -371,7 +384,7 @@ impl Restore {
         }
 
         if self.gaps.blocks > 0 {
-            output::note(format_args!("the backup lacks {}", gaps_text(&self.gaps)));
+            output::note(format_args!("the backup lacks {}", versions.gaps_text(&self.gaps)));
         }
 
         if self.refused > 0 {

@@ -6,7 +6,8 @@ use pinfold_backup::{Keep, Manifest, Progress, Retention, Snapshot};
 use pinfold_common::machine::confirmation::{Answer, Confirm, confirm};
 use serde_json::json;
 
-use super::{Choice, UNKNOWN_GAPS, failed, gap_pins, gaps_text, note_kept_blocks, note_unfinished, open, with_bar};
+use super::lookup::Versions;
+use super::{Choice, UNKNOWN_GAPS, failed, gap_pins, note_kept_blocks, note_unfinished, open, versions_for, with_bar};
 use crate::cli::Encoding;
 use crate::client::{Failure, Outcome};
 use crate::output::{self, count, size_text};
@@ -35,9 +36,9 @@ fn manifest_line(manifest: &Manifest) -> String {
         format!("lacks {}", count(manifest.missing_blocks, "block"))
     };
     let keys = match (manifest.names, manifest.with_keys) {
-        (0, _) => "",
-        (_, true) => " | with keys",
-        (_, false) => " | without keys",
+        (0, _) => String::new(),
+        (names, true) => format!(" | {} | with keys", count(names, "name")),
+        (names, false) => format!(" | {} | without keys", count(names, "name")),
     };
     let cluster: String = manifest.cluster_id.chars().take(SHORT_ID_CHARS).collect();
     let pins = count(manifest.pins, "pin");
@@ -49,8 +50,11 @@ pub async fn pins(encoding: Encoding, choice: &Choice) -> Outcome {
     let (target, manifest) = choice.open().await?;
     let mut snapshot = Snapshot::fetch(&target, manifest).await.map_err(failed)?;
     let mut list = output::Pins::new(encoding);
+    let versions = Versions::of(&snapshot);
     for pin in snapshot.pins().map_err(failed)? {
-        list.add(pin.map_err(failed)?.into())?;
+        let pin = pin.map_err(failed)?;
+        let of_pin = versions.with_cid(&pin.cid);
+        list.add_as_versions(pin.into(), of_pin)?;
     }
     list.finish()
 }
@@ -60,7 +64,7 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
     let name = manifest.name.clone();
     let pins = manifest.pins;
     let progress = Progress::default();
-    let verifying = pinfold_backup::verify(&target, manifest, repair, &progress);
+    let verifying = pinfold_backup::verify(&target, manifest.clone(), repair, &progress);
     let verified = with_bar(encoding, None, &progress, verifying).await.map_err(failed)?;
 
     let is_undecided = verified.withheld_blocks > 0 && verified.damaged.is_empty() && verified.missing.blocks == 0;
@@ -85,9 +89,10 @@ pub async fn verify(encoding: Encoding, choice: &Choice, repair: bool) -> Outcom
             size_text(verified.bytes)
         ))?,
     }
-    note_unfinished(&verified.unfinished);
+    let versions = versions_for([&verified.missing, &verified.unfinished], &target, &manifest).await;
+    note_unfinished(&verified.unfinished, &versions);
     if verified.missing.blocks > 0 {
-        output::note(format_args!("missing: {}", gaps_text(&verified.missing)));
+        output::note(format_args!("missing: {}", versions.gaps_text(&verified.missing)));
     }
     if verified.missing.blocks > 0 && !verified.knows_its_gaps {
         output::note(UNKNOWN_GAPS);

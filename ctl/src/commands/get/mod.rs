@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use ipfs_unixfs::Entity;
 use ipfs_unixfs::content::BlockSource;
 use pinfold_client::download::{
-    ClusterBlocks, Conflict, Download, Links, Saved, Unreadable, expected_bytes, explain, file_name, resolve,
+    AfterFailure, ClusterBlocks, Conflict, Download, Links, Output, Saved, expected_bytes, explain, file_name, resolve,
 };
 use pinfold_common::Cid;
 use serde::Serialize;
@@ -26,7 +26,7 @@ pub struct Get {
     /// of PATH]
     #[arg(short, long, value_name = "DIR")]
     pub output: Option<PathBuf>,
-    /// Replace existing files whose content differs
+    /// Replace existing files and links that differ, also in read-only folders. A folder in the place of a file is renamed
     #[arg(short, long)]
     pub force: bool,
     /// Also create symlinks that lead out of the folder. Use this only for content that you trust
@@ -41,6 +41,14 @@ pub struct Get {
     /// How much to compress, from 1 to 9
     #[arg(long, value_name = "LEVEL", requires = "compress", value_parser = clap::value_parser!(u32).range(1..=9))]
     pub compression_level: Option<u32>,
+}
+
+/// The numbers of entries that a download has named and left out.
+#[derive(Default)]
+pub struct Unsaved {
+    pub unreadable: u64,
+    /// The disk has not taken them.
+    pub refused: u64,
 }
 
 #[derive(Serialize)]
@@ -58,47 +66,57 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Get) -> Outcome
     let path = arguments.path.resolve(client).await?;
     let (resolved, entity) = resolve(&blocks, &path).await?;
     let cid = resolved.cid;
-    let name = match arguments.path.name().filter(|_| path.segments.is_empty()) {
-        Some(name) => file_name(&ContentPath { root: cid, segments: vec![name.to_owned()] }, &cid).ok(),
-        None => None,
-    };
+    let name = name_for(&arguments.path, &path, &cid)?;
     if arguments.archive || arguments.compress {
-        let name = name.map_or_else(|| file_name(&path, &cid), Ok)?;
         let (path, bytes) = archive::save(blocks, &arguments, &path, name, cid, encoding).await?;
         return print(encoding, path, &cid, &Saved::file(bytes));
     }
     let download = Download {
         blocks,
         path: &path,
-        name,
-        output: arguments.output.clone(),
+        name: Some(name),
+        output: arguments.output.clone().map_or_else(|| Output::Inside(PathBuf::new()), Output::Folder),
         conflict: if arguments.force { Conflict::Replace } else { Conflict::Refuse },
         links: if arguments.all_links { Links::All } else { Links::Inside },
-        unreadable: Unreadable::Skip,
+        after_failure: AfterFailure::Skip,
         explain,
     };
     match save(download, encoding, cid, entity).await? {
-        0 => Ok(()),
-        skipped => Err(Failure::Api(pinfold_common::Error::not_found(format!(
+        Unsaved { unreadable: 0, refused: 0 } => Ok(()),
+        Unsaved { unreadable, refused: 0 } => Err(Failure::Api(pinfold_common::Error::not_found(format!(
             "{} could not be read, and the rest is saved; the same command fetches what is missing",
-            output::count(skipped, "entry")
+            output::count(unreadable, "entry")
         )))),
+        Unsaved { unreadable, refused } => Err(Failure::local(
+            "saving",
+            format_args!("{} could not be saved, and the rest is saved", output::count(unreadable + refused, "entry")),
+        )),
     }
 }
 
-/// Shows the progress, prints the result, and returns the number of skipped entries. `entity` is the content of `cid`.
+/// The name under which content is saved. `argument` stands for `path`, which leads to `cid`.
+pub fn name_for(argument: &ContentArg, path: &ContentPath, cid: &Cid) -> Outcome<String> {
+    if let Some(name) = argument.name().filter(|_| path.segments.is_empty())
+        && let Ok(name) = file_name(&ContentPath { root: *cid, segments: vec![name.to_owned()] }, cid)
+    {
+        return Ok(name);
+    }
+    file_name(path, cid)
+}
+
+/// Shows the progress, and prints the result. `entity` is the content of `cid`.
 pub async fn save<S: BlockSource>(
     download: Download<'_, S>,
     encoding: Encoding,
     cid: Cid,
     entity: Entity,
-) -> Outcome<u64> {
+) -> Outcome<Unsaved> {
     let bar = progress::bytes(encoding, expected_bytes(&entity));
     let saved = download.run(cid, entity, &*progress::shown_in(&bar)).await;
     bar.finish_and_clear();
     let (path, saved) = saved?;
     print(encoding, path, &cid, &saved)?;
-    Ok(saved.skipped)
+    Ok(Unsaved { unreadable: saved.skipped, refused: saved.refused })
 }
 
 fn print(encoding: Encoding, path: PathBuf, cid: &Cid, saved: &Saved) -> Outcome {

@@ -1,0 +1,83 @@
+//! The folder for incomplete files, inside the destination folder.
+
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ipfs_unixfs::codec;
+use ipfs_unixfs::content::{BlockSource, resolve};
+use multihash_codetable::{Code, MultihashDigest as _};
+use pinfold_base::Cid;
+use rustix::io::Errno;
+
+use super::disk::{Conflict, create_folder, is_full};
+use super::places::Place;
+
+const NAME: &str = ".ctl-get";
+const OWNER_READS_AND_WRITES: u32 = 0o600;
+
+pub struct Parts {
+    /// The destination folder.
+    top: PathBuf,
+    pub folder: PathBuf,
+    /// Whether a file has not fitted on the disk.
+    has_been_full: AtomicBool,
+}
+
+impl Parts {
+    /// Chooses a name that the content `root` does not have. No content contains its own CID. `file_name` is `None` for a
+    /// folder.
+    pub async fn choose(top: &Path, blocks: &impl BlockSource, root: Cid, file_name: Option<&str>) -> Parts {
+        let is_in_content = match file_name {
+            Some(name) => name == NAME,
+            None => resolve(blocks, root, &[NAME]).await.is_ok(),
+        };
+        let is_taken = is_in_content || top.join(NAME).symlink_metadata().is_ok_and(|found| !found.is_dir());
+        let name = if is_taken { format!("{NAME}-{root}") } else { NAME.to_owned() };
+        Parts { top: top.to_owned(), folder: top.join(name), has_been_full: AtomicBool::new(false) }
+    }
+
+    /// Returns where an entry is stored until it is complete. The same download always uses the same path, so it can
+    /// continue after an interruption. That path is free, or has a file that can be continued.
+    pub fn prepare(&self, path: &Path, cid: &Cid) -> io::Result<PathBuf> {
+        match create_folder(&Place::alone(self.folder.clone()), Conflict::Refuse) {
+            // Another download has just created it.
+            Err(_) if self.folder.symlink_metadata().is_ok_and(|found| found.is_dir()) => {}
+            created => created?,
+        }
+        let identity = [path.strip_prefix(&self.top).unwrap_or(path).as_os_str().as_bytes(), &cid.to_bytes()].concat();
+        let part = self.folder.join(Cid::new_v1(codec::RAW, Code::Sha2_256.digest(&identity)).to_string());
+        if let Ok(found) = part.symlink_metadata() {
+            let is_writable = found.permissions().mode() & OWNER_READS_AND_WRITES == OWNER_READS_AND_WRITES;
+            if !found.is_file() || !is_writable {
+                std::fs::remove_file(&part)?;
+            }
+        }
+        Ok(part)
+    }
+
+    /// Fails if a file would be downloaded in vain. The free space counts only once the disk has been full, because
+    /// some file systems compress files or report no numbers.
+    pub fn check_space(&self, bytes: u64) -> io::Result<()> {
+        if !self.has_been_full.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let disk = rustix::fs::statvfs(&self.folder)?;
+        let is_too_large = disk.f_blocks > 0 && bytes > disk.f_bavail.saturating_mul(disk.f_frsize);
+        if is_too_large { Err(Errno::NOSPC.into()) } else { Ok(()) }
+    }
+
+    /// Leaves the space of a part that cannot be finished to other files.
+    pub fn give_up(&self, part: &Path, error: &io::Error) {
+        self.has_been_full.fetch_or(is_full(error), Ordering::Relaxed);
+        // If it stays, the next download continues it.
+        let _ = std::fs::remove_file(part);
+    }
+
+    pub fn remove_if_empty(&self) {
+        // The folder may not exist, or still contain files of another incomplete download.
+        let _ = std::fs::remove_dir(&self.folder);
+    }
+}
