@@ -24,7 +24,7 @@ struct State {
     requests: usize,
     /// Number of pieces of response data that have not been sent completely.
     unsent: usize,
-    /// Time of the last event: a response ended, the client accepted data, or data began to wait for the client.
+    /// Time of the last event: a response ended, the client sent or accepted data, or data began to wait for the client.
     last_progress: Instant,
 }
 
@@ -48,6 +48,11 @@ impl Activity {
     pub fn begin(self: &Arc<Activity>, running: Option<RunningRequest>) -> Arc<Exchange> {
         self.0.lock().requests += 1;
         Arc::new(Exchange { activity: self.clone(), _running: running })
+    }
+
+    /// A client that is still sending a request need not read its response yet.
+    pub fn note_upload(&self) {
+        self.0.lock().last_progress = Instant::now();
     }
 
     /// Waits until the client has sent no request for `idle_timeout` (zero means no limit), or has not read its

@@ -166,6 +166,35 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         self.head_timer = None;
     }
 
+    fn poll_data(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        loop {
+            if self.ready.is_empty() && !self.received.is_empty() {
+                self.process_received();
+            }
+            if !self.ready.is_empty() {
+                let step = self.ready.len().min(buffer.remaining());
+                buffer.put_slice(&self.ready[..step]);
+                self.ready.advance(step);
+                return Poll::Ready(Ok(()));
+            }
+            match self.state {
+                State::Ended => return Poll::Ready(Ok(())),
+                State::Opaque => return Pin::new(&mut self.socket).poll_read(context, buffer),
+                State::Body(Body::Sized(left)) => return self.poll_read_sized(context, buffer, left),
+                State::Head | State::Body(Body::Chunked(_)) => {}
+            }
+            self.received.reserve(READ_BYTES);
+            match poll_read_buf(Pin::new(&mut self.socket), context, &mut self.received)? {
+                Poll::Ready(0) => self.end(),
+                Poll::Ready(_) => {}
+                Poll::Pending => {
+                    ready!(self.poll_head_timer(context));
+                    self.end();
+                }
+            }
+        }
+    }
+
     /// Reads a body of known length directly into hyper's buffer. Bytes of the next request go to `received`.
     fn poll_read_sized(
         &mut self,
@@ -245,33 +274,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let this = &mut *self;
-        loop {
-            if this.ready.is_empty() && !this.received.is_empty() {
-                this.process_received();
-            }
-            if !this.ready.is_empty() {
-                let step = this.ready.len().min(buffer.remaining());
-                buffer.put_slice(&this.ready[..step]);
-                this.ready.advance(step);
-                return Poll::Ready(Ok(()));
-            }
-            match this.state {
-                State::Ended => return Poll::Ready(Ok(())),
-                State::Opaque => return Pin::new(&mut this.socket).poll_read(context, buffer),
-                State::Body(Body::Sized(left)) => return this.poll_read_sized(context, buffer, left),
-                State::Head | State::Body(Body::Chunked(_)) => {}
-            }
-            this.received.reserve(READ_BYTES);
-            match poll_read_buf(Pin::new(&mut this.socket), context, &mut this.received)? {
-                Poll::Ready(0) => this.end(),
-                Poll::Ready(_) => {}
-                Poll::Pending => {
-                    ready!(this.poll_head_timer(context));
-                    this.end();
-                }
-            }
+        let is_uploading = matches!(self.state, State::Body(_));
+        ready!(self.poll_data(context, buffer))?;
+        // A client that is still sending a request need not read its response yet.
+        if is_uploading {
+            self.write_timer = None;
         }
+        Poll::Ready(Ok(()))
     }
 }
 

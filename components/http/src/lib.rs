@@ -12,8 +12,11 @@ mod cors;
 pub mod framing;
 mod metrics;
 mod proxies;
+mod read_ahead;
 mod request_body;
 mod server;
+mod spool;
+mod watched_request;
 
 pub use axum::body::Body;
 pub use browser::{BrowserPolicy, Credential, Refusal};
@@ -22,7 +25,7 @@ pub use connections::ConnectionLimits;
 pub use cors::Cors;
 pub use metrics::serve_metrics;
 pub use proxies::headers::{Forwarded, TrustedProxies};
-pub use proxies::spool::Spools;
 pub use server::{
     ClientAddress, CloseConnection, Handler, LocalUser, bind, check_files, is_grpc, is_grpc_web, serve, serve_local,
 };
+pub use spool::Spools;

@@ -2,12 +2,15 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::activity::Activity;
 
 /// Minimum number of bytes that a client must send within the stall timeout. Even a slow upload sends more.
 const MIN_PROGRESS_BYTES: usize = 1024;
@@ -17,6 +20,7 @@ const MIN_PROGRESS_BYTES: usize = 1024;
 pub struct RequestBody<B> {
     body: B,
     stall_timeout: Duration,
+    activity: Arc<Activity>,
     /// Number of bytes received since the client last made progress. Each [`MIN_PROGRESS_BYTES`] bytes count as
     /// progress.
     received: usize,
@@ -28,8 +32,16 @@ pub struct RequestBody<B> {
 }
 
 impl<B> RequestBody<B> {
-    pub fn new(body: B, stall_timeout: Duration) -> RequestBody<B> {
-        RequestBody { body, stall_timeout, received: 0, waited: Duration::ZERO, waiting_since: None, timer: None }
+    pub fn new(body: B, stall_timeout: Duration, activity: Arc<Activity>) -> RequestBody<B> {
+        RequestBody {
+            body,
+            stall_timeout,
+            activity,
+            received: 0,
+            waited: Duration::ZERO,
+            waiting_since: None,
+            timer: None,
+        }
     }
 
     fn end_wait(&mut self, received: usize) {
@@ -40,6 +52,7 @@ impl<B> RequestBody<B> {
         if self.received >= MIN_PROGRESS_BYTES {
             self.received = 0;
             self.waited = Duration::ZERO;
+            self.activity.note_upload();
         }
     }
 
@@ -113,7 +126,7 @@ mod tests {
     type Frames = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
 
     fn body(data: impl Stream<Item = Bytes> + Send + 'static) -> RequestBody<Frames> {
-        RequestBody::new(StreamBody::new(data.map(|data| Ok(Frame::data(data))).boxed()), TIMEOUT)
+        RequestBody::new(StreamBody::new(data.map(|data| Ok(Frame::data(data))).boxed()), TIMEOUT, Arc::default())
     }
 
     #[tokio::test(start_paused = true)]

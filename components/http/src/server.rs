@@ -47,8 +47,9 @@ use super::connections::{Connection, Connections, Purpose, Refused};
 use super::proxies::headers::{Forwarded, TrustedProxies};
 use super::proxies::holding::{answer_after_request, forbid_buffering};
 use super::proxies::reset::Socket;
-use super::proxies::spool::Spools;
+use super::read_ahead::answer_during_request;
 use super::request_body::RequestBody;
+use super::spool::Spools;
 
 /// Pause after a failed `accept`, which usually means that no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -184,22 +185,28 @@ pub fn is_grpc_web<B>(request: &Request<B>) -> bool {
 
 impl<H: Handler> Port<H> {
     async fn handle(self, mut request: Request<Body>) -> Response<Body> {
-        // A proxy that passes gRPC also passes both directions at the same time.
-        let is_duplex = is_grpc(&request) && !is_grpc_web(&request);
-        if is_duplex || request.extensions().get::<Forwarded>().is_none() || request.body().is_end_stream() {
+        if request.body().is_end_stream() {
             return self.handler.handle(request).await;
         }
-        request.extensions_mut().insert(self.spools.clone());
+        // A proxy that passes gRPC also passes both directions at the same time.
+        let is_duplex =
+            request.extensions().get::<Forwarded>().is_none() || (is_grpc(&request) && !is_grpc_web(&request));
+        if !is_duplex {
+            request.extensions_mut().insert(self.spools.clone());
+        }
         let (head, body) = request.into_parts();
         let handle = |body| self.handler.handle(Request::from_parts(head, body));
+        if is_duplex {
+            return Box::pin(answer_during_request(body, &self.spools, handle)).await;
+        }
         let answered = Box::pin(answer_after_request(body, &self.spools, handle)).await;
         answered.unwrap_or_else(|error| overloaded(&error.message))
     }
 
     /// Passes a request to the handler. The configured timeouts and the access log apply only to REST requests, because
     /// gRPC streams may run for any length of time.
-    async fn answer(self, request: Request<Incoming>, client: SocketAddr) -> Response<Body> {
-        let request = request.map(|body| RequestBody::new(body, self.limits.stall));
+    async fn answer(self, request: Request<Incoming>, client: SocketAddr, activity: Arc<Activity>) -> Response<Body> {
+        let request = request.map(|body| RequestBody::new(body, self.limits.stall, activity));
         if is_grpc(&request) {
             return self.handle(sent_by(client, request.map(Body::new))).await;
         }
@@ -437,7 +444,7 @@ async fn serve_request<H: Handler>(
     let version = request.version();
     let mut answer = match connection.purpose {
         Purpose::HealthChecks if !H::is_health_check(&request) => overloaded("all connections are in use"),
-        Purpose::HealthChecks | Purpose::AnyRequest => port.answer(request, client).await,
+        Purpose::HealthChecks | Purpose::AnyRequest => port.answer(request, client, activity).await,
     };
     forbid_buffering(&mut answer, forwarded.is_some());
     if version == Version::HTTP_10 && answer.body().size_hint().exact().is_none() {

@@ -1,63 +1,22 @@
 //! Keeps a response back until its request has been read. No usual proxy passes on the rest of a request once the response
 //! has begun.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
-use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
-use http_body::{Body as _, Frame, SizeHint};
+use http_body::{Body as _, Frame};
 use http_body_util::{BodyStream, StreamBody};
 use pinfold_common::Result;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::spool::Spools;
+use crate::spool::Spools;
+use crate::watched_request::watch;
 
 /// Maximum time to discard the rest of a request that the handler does not want.
 const DISCARD_DEADLINE: Duration = Duration::from_secs(15);
-
-/// The body of a request, which is handed back if the handler drops it before its end.
-struct Watched {
-    body: Body,
-    unread: Option<oneshot::Sender<Body>>,
-}
-
-impl http_body::Body for Watched {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if !matches!(frame, Some(Ok(_))) || self.body.is_end_stream() {
-            self.unread = None;
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-impl Drop for Watched {
-    fn drop(&mut self) {
-        if let Some(unread) = self.unread.take() {
-            let _ = unread.send(std::mem::take(&mut self.body));
-        }
-    }
-}
 
 /// Passes the body of a request to `handle`, and returns the response when that body has ended.
 pub async fn answer_after_request<F>(
@@ -68,20 +27,12 @@ pub async fn answer_after_request<F>(
 where
     F: Future<Output = Response<Body>>,
 {
-    let (sender, unread) = oneshot::channel();
-    let (head, mut answer) = handle(Body::new(Watched { body, unread: Some(sender) })).await.into_parts();
-    let mut unread = std::pin::pin!(futures::future::maybe_done(unread));
-    if answer.size_hint().exact().is_none() && unread.as_mut().now_or_never().is_none() {
-        answer = run_ahead(answer, spools, unread.as_mut()).await?;
+    let (watched, mut request) = watch(body);
+    let (head, mut answer) = handle(watched).await.into_parts();
+    if answer.size_hint().exact().is_none() && !request.has_ended() {
+        answer = run_ahead(answer, spools, request.end()).await?;
     }
-    let discarding = async {
-        unread.as_mut().await;
-        if let Some(Ok(rest)) = unread.take_output() {
-            let mut rest = rest.into_data_stream();
-            while let Some(Ok(_)) = rest.next().await {}
-        }
-    };
-    let _ = timeout(DISCARD_DEADLINE, discarding).await;
+    let _ = timeout(DISCARD_DEADLINE, request.discard_rest()).await;
     Ok(Response::from_parts(head, answer))
 }
 
@@ -98,7 +49,7 @@ async fn run_ahead(answer: Body, spools: &Spools, request_end: impl Future<Outpu
             other => break other,
         }
     };
-    let kept = spool.into_stream().await?.map_ok(Frame::data).map_err(axum::Error::new);
+    let kept = spool.into_stream().map_ok(Frame::data).map_err(axum::Error::new);
     Ok(Body::new(StreamBody::new(kept.chain(stream::iter(last)).chain(frames))))
 }
 

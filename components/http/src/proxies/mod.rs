@@ -4,4 +4,3 @@
 pub mod headers;
 pub mod holding;
 pub mod reset;
-pub mod spool;

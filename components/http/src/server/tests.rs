@@ -1,5 +1,7 @@
 //! Tests of the public HTTP server with raw sockets.
 
+mod late_readers;
+
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -49,6 +51,17 @@ impl Handler for Echo {
                 close.trigger();
             });
             return Response::new(Body::from(held(vec![0_u8; 64 * 1024 * 1024].into(), NotifyDropped)));
+        }
+        if path == "/stream" {
+            return Response::new(Body::from_stream(request.into_body().into_data_stream()));
+        }
+        if path == "/half" {
+            let mut left = late_readers::UPLOAD_BYTES / 2;
+            let half = request.into_body().into_data_stream().take_while(move |data| {
+                left = left.saturating_sub(data.as_ref().map_or(0, Bytes::len));
+                std::future::ready(left > 0)
+            });
+            return Response::new(Body::from_stream(half));
         }
         let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
         if path == "/broken" {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use pinfold_common::error::root_cause;
 use pinfold_common::streamed::streamed;
 use pinfold_common::{Code, Error, Result};
 use tokio::fs::File;
-use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::io::ReaderStream;
 
@@ -34,7 +34,7 @@ impl Spools {
     }
 
     pub(crate) fn start(&self) -> Spool {
-        Spool { spools: self.clone(), file: None, permits: Vec::new(), newest: Vec::new() }
+        Spool { spools: self.clone(), file: None, file_bytes: 0, permits: Vec::new(), newest: Vec::new() }
     }
 
     /// Waits for the end of a body, so that its failure can still set the status of the response.
@@ -50,19 +50,26 @@ impl Spools {
             length += data.len() as u64;
             spool.push(&data).await?;
         }
-        Ok(streamed(spool.into_stream().await?, Some(length)))
+        Ok(streamed(spool.into_stream(), Some(length)))
     }
 }
 
 pub(crate) struct Spool {
     spools: Spools,
     file: Option<File>,
+    /// The length of the data in the file. A failed write may leave more.
+    file_bytes: u64,
     permits: Vec<OwnedSemaphorePermit>,
     /// What follows the content of the file.
     newest: Vec<u8>,
 }
 
 impl Spool {
+    pub fn is_empty(&self) -> bool {
+        self.file_bytes == 0 && self.newest.is_empty()
+    }
+
+    /// After a failure, the spool still has all its data including `data`, but must not get any more.
     pub async fn push(&mut self, data: &[u8]) -> Result<()> {
         self.newest.extend_from_slice(data);
         if self.newest.len() < MEMORY_BYTES {
@@ -82,19 +89,25 @@ impl Spool {
                 self.file.insert(File::from_std(created.map_err(failed)?.map_err(failed)?))
             }
         };
-        file.write_all(&std::mem::take(&mut self.newest)).await.map_err(failed)
+        file.write_all(&self.newest).await.map_err(failed)?;
+        file.flush().await.map_err(failed)?;
+        self.file_bytes += self.newest.len() as u64;
+        self.newest.clear();
+        Ok(())
     }
 
-    pub async fn into_stream(self) -> Result<BoxStream<'static, io::Result<Bytes>>> {
-        let Spool { file, permits, newest, .. } = self;
+    pub fn into_stream(self) -> BoxStream<'static, io::Result<Bytes>> {
+        let Spool { file, file_bytes, permits, newest, .. } = self;
         let last = stream::once(async move {
             drop(permits);
             Ok(Bytes::from(newest))
         });
-        let Some(mut file) = file else { return Ok(last.boxed()) };
-        file.flush().await.map_err(failed)?;
-        file.rewind().await.map_err(failed)?;
-        Ok(ReaderStream::with_capacity(file, MEMORY_BYTES).chain(last).boxed())
+        let Some(mut file) = file else { return last.boxed() };
+        let rewound = stream::once(async move {
+            file.rewind().await?;
+            io::Result::Ok(ReaderStream::with_capacity(file.take(file_bytes), MEMORY_BYTES))
+        });
+        rewound.try_flatten().chain(last).boxed()
     }
 }
 

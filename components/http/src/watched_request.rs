@@ -1,0 +1,78 @@
+//! Tells when a handler has finished with the body of a request, and takes back what it has not read.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::future::{MaybeDone, maybe_done};
+use futures::{FutureExt as _, StreamExt as _};
+use http_body::{Frame, SizeHint};
+use tokio::sync::oneshot;
+
+/// A request whose body a handler has.
+pub struct WatchedRequest(MaybeDone<oneshot::Receiver<Body>>);
+
+/// Returns the body for the handler.
+pub fn watch(body: Body) -> (Body, WatchedRequest) {
+    let (sender, unread) = oneshot::channel();
+    (Body::new(Watched { body, unread: Some(sender) }), WatchedRequest(maybe_done(unread)))
+}
+
+impl WatchedRequest {
+    /// Completes when the handler has read the whole body, or has dropped it.
+    pub fn end(&mut self) -> impl Future<Output = ()> + Unpin {
+        &mut self.0
+    }
+
+    pub fn has_ended(&mut self) -> bool {
+        self.end().now_or_never().is_some()
+    }
+
+    /// Waits for the handler, and then reads what it has left.
+    pub async fn discard_rest(mut self) {
+        self.end().await;
+        if let Some(Ok(rest)) = Pin::new(&mut self.0).take_output() {
+            let mut rest = rest.into_data_stream();
+            while let Some(Ok(_)) = rest.next().await {}
+        }
+    }
+}
+
+/// The body of a request, which is handed back if the handler drops it before its end.
+struct Watched {
+    body: Body,
+    unread: Option<oneshot::Sender<Body>>,
+}
+
+impl http_body::Body for Watched {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if !matches!(frame, Some(Ok(_))) || self.body.is_end_stream() {
+            self.unread = None;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        if let Some(unread) = self.unread.take() {
+            let _ = unread.send(std::mem::take(&mut self.body));
+        }
+    }
+}
