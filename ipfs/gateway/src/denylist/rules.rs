@@ -69,6 +69,21 @@ fn is_rule(line: &str) -> bool {
     item.starts_with('/') || content_address::Content::parse(item.trim_matches(AROUND_ADDRESS)).is_ok()
 }
 
+/// The paths that a line means if its path contains spaces: the whole line, and the line without a comment and without
+/// hints such as `reason:DMCA`.
+fn readings_with_spaces(line: &str) -> Vec<&str> {
+    let mut path = line.split_once(" #").map_or(line, |(path, _)| path.trim_end());
+    while let Some((before, last)) = path.rsplit_once(char::is_whitespace)
+        && last.contains([':', '='])
+    {
+        path = before.trim_end();
+    }
+    let mut readings = vec![line, path];
+    readings.dedup();
+    readings.retain(|reading| reading.contains(char::is_whitespace));
+    readings
+}
+
 /// The lines of a list up to the point at which it is clear whether the list has a header.
 struct Start {
     lines: Vec<String>,
@@ -130,17 +145,30 @@ impl Rules {
             Some(item) => (Effect::Allow, item),
             None => (Effect::Block, rule),
         };
-        let added = match item.strip_prefix("//") {
+        if self.add_item(item, effect).is_none() {
+            ignored.count += 1;
+            ignored.first.get_or_insert_with(|| (number, shorten(line.trim())));
+            return;
+        }
+        // The format ends a rule at a space, but people copy paths as they are. It is safer to block too much.
+        if effect == Effect::Block && item.contains('/') && !item.starts_with("//") {
+            for reading in readings_with_spaces(line.trim()) {
+                if self.add_item(reading, effect).is_none() {
+                    self.add_item(&reading.replace('%', "%25"), effect);
+                }
+            }
+        }
+    }
+
+    /// Returns `None` if the item is not a valid rule.
+    fn add_item(&mut self, item: &str, effect: Effect) -> Option<()> {
+        match item.strip_prefix("//") {
             Some(hash) => self.add_hash(hash, effect),
             None if item.starts_with('/') => self.add_path(item, effect),
             // Complaints name content by its CID or its URL.
             None => content_address::to_path(item.trim_matches(AROUND_ADDRESS))
                 .ok()
                 .and_then(|path| self.add_path(&path.replace('%', "%25"), effect)),
-        };
-        if added.is_none() {
-            ignored.count += 1;
-            ignored.first.get_or_insert_with(|| (number, shorten(line.trim())));
         }
     }
 
@@ -317,6 +345,23 @@ mod tests {
         }
         let cid = parse_cid("QmVTF1yEejXd9iMgoRTFDxBv7HAz9kuZcQNBzHrceuK9HR").unwrap();
         assert!(rules.blocks_cid(&cid) && !Rules::default().blocks_cid(&cid));
+    }
+
+    #[test]
+    fn a_path_with_unescaped_spaces_is_blocked() {
+        for (line, path) in [
+            ("/ipns/a.example/my file.pdf", "my file.pdf"),
+            ("/ipns/a.example/my  file.pdf reason:DMCA # reported twice", "my  file.pdf"),
+            ("/ipns/a.example/issue #1 at 10:30", "issue #1 at 10:30"),
+            ("/ipns/a.example/sale of 50% off.pdf", "sale of 50% off.pdf"),
+            ("/ipns/a.example/old photos/*", "old photos/a.jpg"),
+            ("https://example.org/ipns/a.example/my file.pdf", "my file.pdf"),
+            ("/ipns/a.example/a.pdf reported by mail", "a.pdf"),
+        ] {
+            let (rules, ignored) = rules(line);
+            assert!(rules.blocks_path(Namespace::Ipns, "a.example", path), "{line}");
+            assert!(!rules.blocks_path(Namespace::Ipns, "a.example", "other") && ignored.count == 0, "{line}");
+        }
     }
 
     #[test]
