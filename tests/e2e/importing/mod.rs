@@ -149,6 +149,51 @@ async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
     assert!(code == 1 && errors.contains("the address of Kubo's RPC API"), "{errors}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_complete_ones_of_the_mutable_files_are_imported_and_the_others_named() {
+    if !are_met(&[Need::Kubo]) {
+        return;
+    }
+    let old = daemon::start();
+    let ipfs = |arguments: &[&str]| {
+        let output = Command::new("ipfs").args(arguments).env("IPFS_PATH", old.folder.path()).output().unwrap();
+        assert!(output.status.success(), "ipfs {arguments:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    };
+    let put = |path: &str, data: &[u8]| {
+        let file = old.folder.path().join("file");
+        std::fs::write(&file, data).unwrap();
+        let cid = ipfs(&["add", "-Q", "--pin=false", file.to_str().unwrap()]);
+        ipfs(&["files", "cp", "--parents", &format!("/ipfs/{cid}"), path]);
+        cid
+    };
+    let partial = put("/album/a partial", &content::bytes(1, 600_000));
+    let absent = put("/album/b absent", b"absent");
+    let complete = ["/album/c", "/later/deep/d", "/z"];
+    for path in complete {
+        put(path, path.as_bytes());
+    }
+    ipfs(&["block", "rm", &absent, ipfs(&["refs", &partial]).lines().last().unwrap()]);
+    let root = ipfs(&["files", "stat", "--hash", "/"]);
+    let cluster = TestCluster::start(1).await;
+    cluster.ctl_prints(0, &["pin", "add", "--no-status", "--private", &root]).await;
+
+    let (code, _, notes) = cluster.run_ctl(0, &["import", "kubo", "--files", "--no-wait", &old.api]).await;
+
+    assert!(notes.contains("left out /album/a partial") && notes.contains("left out /album/b absent"), "{notes}");
+    assert_eq!((code, notes.matches("left out /").count()), (2, 2), "{notes}");
+    let (code, out, _) = cluster.run_ctl(0, &["import", "kubo", "--files", "--wait-timeout=1s", &old.api]).await;
+    assert!(code == 2 && out.contains(&format!("{root} | ERROR")), "{code} {out}");
+    drop(old);
+    let mut pins = cluster.rest(0).allocations().await;
+    assert!(pins.remove(&root).is_some() && pins.len() == 1, "{pins:?}");
+    let part = pins.into_keys().next().unwrap();
+    for path in complete {
+        assert_eq!(cluster.ctl_prints(0, &["cat", &format!("/ipfs/{part}{path}")]).await, path);
+    }
+    assert_eq!(cluster.rest(0).get(&format!("/allocations/{part}")).await.json()["private"], true);
+}
+
 // guarantees: M2
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_missed_if_a_service_counts_wrongly_and_limits_requests() {

@@ -147,6 +147,11 @@ impl Kubo {
             Some(Found { cid, name: "mutable files".to_owned(), origins: self.addresses.clone(), ..Found::default() });
     }
 
+    /// Whether the last page has been returned, which has the mutable files if they are imported.
+    pub fn has_listed_all(&self) -> bool {
+        self.modes.is_empty() && self.added.is_none()
+    }
+
     async fn stream(&self, command: &str) -> Result<Body, String> {
         let answer: ::http::Response<reqwest::Body> = self.call(command).await?.into();
         Ok(Body(answer.into_body()))

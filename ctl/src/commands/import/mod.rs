@@ -4,10 +4,12 @@
 //! repeat an interrupted command, because pins that already exist in the cluster keep their options.
 
 mod besides_pins;
+mod complete_part;
 mod copy;
 mod http;
 mod kubo;
 mod mirror;
+mod mutable_files;
 mod service;
 mod tree;
 
@@ -20,8 +22,9 @@ use futures::{StreamExt as _, stream};
 use multiaddr::{Multiaddr, Protocol};
 use pinfold_common::address::parse_multiaddr;
 use pinfold_common::model::pin::{MAX_ORIGINS, PinMode};
+use pinfold_common::model::privacy;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Cid, ids};
+use pinfold_common::{Cid, Code, ids};
 use pinfold_proto::{api, types};
 
 use self::kubo::Kubo;
@@ -35,6 +38,7 @@ use crate::client::{Client, Failure, Outcome};
 use crate::output;
 
 const PARALLEL_LOOKUPS: usize = 16;
+const COMPLETE_PART_NAME: &str = "mutable files (complete part)";
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Import {
@@ -238,13 +242,59 @@ async fn pin_page(
         plan(cid, found, existing.filter(|pin| !is_files || pin.max_depth != 0), options)
     });
     let pins: Vec<Planned> = planned.collect();
+    let mut uncopied_files = None;
     if let PinProvider::Kubo { kubo, copies_content: true } = provider {
-        copy::all(client, kubo, &pins, bulk).await?;
+        let failed = copy::all(client, kubo, &pins, bulk).await?;
+        // The node may also have a pin of this root, which is on an earlier page.
+        let is_files = |cid: &Cid| kubo.has_listed_all() && kubo.files == Some(cid.to_string());
+        uncopied_files = failed.into_iter().find(is_files).map(|root| (kubo, root));
     }
     for pin in pins {
         bulk.pin(pin.request).await?;
     }
-    bulk.flush().await
+    bulk.flush().await?;
+    match uncopied_files {
+        Some((kubo, root)) => pin_complete_part(client, kubo, &root, options, bulk).await,
+        None => Ok(()),
+    }
+}
+
+/// Pins what Kubo has of its mutable files. The pin of their `root` stays, because the peers may find the rest elsewhere.
+async fn pin_complete_part(
+    client: &Client,
+    kubo: &Kubo,
+    root: &Cid,
+    options: &ImportOptions,
+    bulk: &mut Bulk<'_>,
+) -> Outcome {
+    let request = api::GetRequest { cid: root.to_bytes(), consistent: true };
+    let whole = match client.pins().get(request).await.map_err(Failure::from) {
+        Ok(reply) => reply.into_inner().pin.unwrap_or_default(),
+        // The cluster has refused the pin, which has been reported.
+        Err(Failure::Api(error)) if error.code == Code::NotFound => return Ok(()),
+        Err(failure) => return Err(failure),
+    };
+    let (cid, part) = complete_part::find(kubo, root).await?;
+    // Otherwise, the wait for the pin reports whether the peers have found the rest.
+    if options.no_wait {
+        bulk.refuse(&root.to_string(), "the mutable files were not copied completely; the pin stays")?;
+    }
+    if part.left_out == 0 || part.entries.is_empty() {
+        return Ok(());
+    }
+
+    let found = Found { name: COMPLETE_PART_NAME.to_owned(), ..Found::default() };
+    let mut pin = plan(cid, found, find(client, &cid).await?, options);
+    pin.request.private = privacy::is_private(&whole).then_some(true);
+    match copy::part(client, kubo, &pin, &part).await {
+        Ok(()) => {
+            output::note(format_args!("the other mutable files are pinned as {cid}, \"{COMPLETE_PART_NAME}\""));
+            bulk.pin(pin.request).await?;
+            bulk.flush().await
+        }
+        Err(failure @ Failure::Network(_)) => Err(failure),
+        Err(failure) => bulk.refuse(&cid.to_string(), &format!("{COMPLETE_PART_NAME}: {failure}")),
+    }
 }
 
 fn plan(cid: Cid, found: Found, existing: Option<types::Pin>, options: &ImportOptions) -> Planned {

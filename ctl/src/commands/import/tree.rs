@@ -1,51 +1,19 @@
-//! Copies the mutable files of a Kubo node into the user's tree. Kubo may have only parts of them, because its `files cp`
-//! fetches nothing. Each complete file or folder is one upload and one edit.
+//! Copies the mutable files of a Kubo node into the user's tree. Each complete file or folder is one upload and one edit.
 
 use futures::{StreamExt as _, stream};
 use pinfold_client::Edit;
-use pinfold_common::ids::parse_cid;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::api::AddOptions;
-use serde::Deserialize;
 
 use super::copy::upload;
 use super::kubo::Kubo;
+use super::mutable_files::{self, INCOMPLETE};
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::bulk::Run;
 use crate::output::{self, count, one_line, size_text};
 
 const PARALLEL_ENTRIES: usize = 8;
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Stat {
-    hash: String,
-    r#type: String,
-    cumulative_size: u64,
-    /// Whether Kubo has all blocks.
-    #[serde(default)]
-    local: bool,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Listing {
-    objects: Vec<Object>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Object {
-    links: Vec<Link>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Link {
-    name: String,
-    hash: String,
-}
 
 /// What has become of one entry.
 enum Step {
@@ -66,7 +34,7 @@ struct Copier<'a> {
 }
 
 pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
-    let root: Stat = kubo.json("files/stat?arg=/").await.map_err(unreadable)?;
+    let root = mutable_files::root(kubo).await?;
     let mut target = None;
     if run == Run::Real {
         let tree = client.edit(Edit::of_own_tree()).await?;
@@ -79,7 +47,7 @@ pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
     }
     let copier = Copier { client, kubo, target };
 
-    let mut pending = vec![(String::new(), parse_cid(&root.hash).map_err(unreadable)?)];
+    let mut pending = vec![(String::new(), root)];
     let (mut copied_bytes, mut left_out) = (0, 0_u64);
     while !pending.is_empty() {
         let copier = &copier;
@@ -92,8 +60,7 @@ pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
                 Ok(Step::Opened(entries)) => pending.extend(entries),
                 Ok(Step::Incomplete) => {
                     left_out += 1;
-                    let why = "Kubo has only a part of this file; `ipfs pin add` makes it fetch the rest";
-                    output::note(format_args!("left out /{}: {why}", one_line(&path)));
+                    output::note(format_args!("left out /{}: {INCOMPLETE}", one_line(&path)));
                 }
                 Err(failure @ Failure::Network(_)) => return Err(failure),
                 Err(failure) => {
@@ -111,10 +78,6 @@ pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
     Ok(())
 }
 
-fn unreadable(error: impl ToString) -> Failure {
-    Failure::local("reading the mutable files of Kubo", error)
-}
-
 impl Copier<'_> {
     async fn put(&self, path: &str, cid: &Cid) -> Outcome {
         let Some((label, options)) = &self.target else { return Ok(()) };
@@ -125,9 +88,8 @@ impl Copier<'_> {
     }
 
     async fn copy(&self, path: &str, cid: &Cid) -> Outcome<Step> {
-        let stat = format!("files/stat?arg=/ipfs/{cid}&with-local=true&offline=true");
-        let stat: Stat = self.kubo.json(&stat).await.map_err(unreadable)?;
-        let is_folder = stat.r#type == "directory";
+        let stat = mutable_files::stat(self.kubo, cid).await?;
+        let is_folder = stat.is_folder();
         if stat.local {
             match self.put(path, cid).await {
                 Ok(()) => return Ok(Step::Copied { bytes: stat.cumulative_size }),
@@ -139,17 +101,11 @@ impl Copier<'_> {
             return Ok(Step::Incomplete);
         }
 
-        let listing = format!("ls?arg={cid}&resolve-type=false&size=false&offline=true");
-        let listing: Listing = self.kubo.json(&listing).await.map_err(unreadable)?;
+        let entries = mutable_files::entries(self.kubo, cid).await?;
         if let Some((label, _)) = &self.target {
             self.client.edit(Edit::of(label).make_folder(path)).await?;
         }
-        let entry = |Link { name, hash }| {
-            let path = if path.is_empty() { name } else { format!("{path}/{name}") };
-            Ok((path, parse_cid(&hash).map_err(unreadable)?))
-        };
-        Ok(Step::Opened(
-            listing.objects.into_iter().flat_map(|object| object.links).map(entry).collect::<Outcome<_>>()?,
-        ))
+        let with_path = |(name, cid)| (if path.is_empty() { name } else { format!("{path}/{name}") }, cid);
+        Ok(Step::Opened(entries.into_iter().map(with_path).collect()))
     }
 }
