@@ -208,8 +208,8 @@ impl SmallDiskPeer {
     }
 }
 
-/// An upload that does not fit on the disk fails with status 507, returns no CID and pins nothing. If the response is
-/// streamed, its trailer contains the error. When the disk has grown, the same upload succeeds.
+/// An upload that does not fit on the disk fails with status 507, returns no CID and pins nothing. When the
+/// disk has grown, the same upload succeeds.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_to_a_full_disk_fails_with_status_507_and_without_a_cid() {
     const FULL: &str = "No space left on device";
@@ -223,8 +223,7 @@ async fn an_upload_to_a_full_disk_fails_with_status_507_and_without_a_cid() {
 
     let peer = SmallDiskPeer::start().await;
     let streamed = upload("").send(&peer.cluster.peer(0).api).await.unwrap();
-    assert_eq!((streamed.status, streamed.text().as_str()), (200, ""));
-    assert!(streamed.trailer("x-stream-error").concat().contains(FULL), "{:?}", streamed.trailers);
+    assert!(streamed.status == 507 && streamed.text().contains(FULL), "{} {}", streamed.status, streamed.text());
     peer.assert_no_pins().await;
     drop(peer);
 

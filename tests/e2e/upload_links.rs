@@ -229,3 +229,16 @@ async fn a_receiver_that_the_pin_leaves_out_serves_nothing_after_its_removal() {
     assert_eq!(send(&cluster, BOB, &format!("DELETE /pins/{cid}")).await.status, 200);
     eventually("the end of the hold", || async { (status().await != 200).then_some(()) }).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plus_in_a_file_name_stays_unless_the_client_escapes_like_kubo() {
+    let cluster = TestCluster::start(1).await;
+    for (header, expected) in [("", "a+b c.jpg"), ("Abspath-Encoded: \r\n", "a b c.jpg")] {
+        let link = issue(&cluster, ANN, "max-size=1000&wrap-with-directory=true").await;
+        let part = format!("Content-Disposition: form-data; name=\"file\"; filename=\"a+b%20c.jpg\"\r\n{header}");
+        let body = format!("--B\r\n{part}\r\nphoto\r\n--B--\r\n");
+        let request = Request::new("POST", &link).body("multipart/form-data; boundary=B", body);
+        let cid = cid_of(&request.send(&cluster.peer(0).api).await.unwrap());
+        assert_eq!(cluster.ctl_prints(0, &["cat", &format!("/ipfs/{cid}/{expected}")]).await, "photo");
+    }
+}

@@ -21,7 +21,7 @@ use multer::{Field, Multipart};
 use pinfold_common::ids::shorten;
 use pinfold_common::query::{Plus, unescape_bytes};
 use pinfold_common::{Error, Result};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::operations::add::{Input, MAX_TARGET_BYTES, clean_name};
@@ -40,6 +40,10 @@ const MAX_PARTS: u64 = 1_000_000;
 const MAX_HEAD_BYTES: usize = 32 * 1024;
 /// Maximum length of a boundary, from RFC 2046.
 const MAX_BOUNDARY_BYTES: usize = 70;
+
+/// The media types with which Kubo's clients mark the parts that are not files.
+const DIRECTORY: &str = "application/x-directory";
+const SYMLINK: &str = "application/symlink";
 
 const ABSOLUTE_PATHS: [HeaderName; 2] =
     [HeaderName::from_static("abspath"), HeaderName::from_static("abspath-encoded")];
@@ -64,11 +68,27 @@ pub fn boundary(headers: &HeaderMap) -> Result<String> {
     Ok(boundary)
 }
 
-/// Reads an upload and sends it to the importer. If reading fails, sends the error and stops. Signals `started` when
-/// the first part has arrived or reading has failed.
-pub async fn feed(body: Body, boundary: String, inputs: mpsc::Sender<Result<Input>>, started: oneshot::Sender<()>) {
+/// How a client escapes the names of its files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Escaping {
+    /// As Kubo expects it: a plus sign stands for a space.
+    Kubo,
+    /// Browsers and curl send a plus sign as it is. Only Kubo's client for Go means a space by it.
+    ByClient,
+}
+
+impl Escaping {
+    fn plus(self, part: &Field<'_>, media_type: &str) -> Plus {
+        let is_from_kubo = ABSOLUTE_PATHS.iter().any(|name| part.headers().contains_key(name))
+            || [DIRECTORY, SYMLINK].contains(&media_type);
+        if self == Escaping::Kubo || is_from_kubo { Plus::IsSpace } else { Plus::IsPlus }
+    }
+}
+
+/// Reads an upload and sends it to the importer. If reading fails, sends the error and stops.
+pub async fn feed(body: Body, boundary: String, escaping: Escaping, inputs: mpsc::Sender<Result<Input>>) {
     let mut body = body.into_data_stream();
-    let read = read(&mut Parts::new(&mut body, boundary), &inputs, started).await;
+    let read = read(&mut Parts::new(&mut body, boundary), escaping, &inputs).await;
     conclude(read, inputs, body).await;
 }
 
@@ -136,32 +156,26 @@ impl From<Error> for ReadError {
 
 async fn read(
     parts: &mut Parts<'_>,
+    escaping: Escaping,
     inputs: &mpsc::Sender<Result<Input>>,
-    started: oneshot::Sender<()>,
 ) -> Result<(), ReadError> {
-    let mut started = Some(started);
     let mut count = 0;
     loop {
-        let field = parts.next().await;
-        if let Some(started) = started.take() {
-            // Ignore the error: it means that the request has been cancelled.
-            let _ = started.send(());
-        }
-        let Some(mut field) = field? else { return Ok(()) };
+        let Some(mut field) = parts.next().await? else { return Ok(()) };
         count += 1;
         check_count(count)?;
         if ABSOLUTE_PATHS.iter().any(|name| field.headers().contains_key(name)) {
             tracing::debug!("ignoring the source path of a part, because local files are never read");
         }
-        let path = path_of(&field, Plus::IsSpace)?;
-        let attributes = attributes_of(field.name().unwrap_or_default())?;
         let kind = field.content_type().map_or("", |kind| kind.essence_str()).to_owned();
+        let path = path_of(&field, escaping.plus(&field, &kind))?;
+        let attributes = attributes_of(field.name().unwrap_or_default())?;
         match kind.as_str() {
-            "application/x-directory" => {
+            DIRECTORY => {
                 while next_data(&mut field).await?.is_some() {}
                 send(inputs, Input::Directory { path, attributes }).await?;
             }
-            "application/symlink" => {
+            SYMLINK => {
                 let target = read_target(&mut field).await?;
                 send(inputs, Input::Symlink { path, target, attributes }).await?;
             }
@@ -302,9 +316,7 @@ mod tests {
 
     async fn inputs_of(body: &'static str) -> Vec<Result<Input, String>> {
         let (sender, mut receiver) = mpsc::channel(100);
-        let (started, has_started) = oneshot::channel();
-        feed(Body::from(body.replace('\n', "\r\n")), "B".to_owned(), sender, started).await;
-        has_started.await.unwrap();
+        feed(Body::from(body.replace('\n', "\r\n")), "B".to_owned(), Escaping::Kubo, sender).await;
         let mut inputs = Vec::new();
         while let Some(input) = receiver.recv().await {
             inputs.push(input.map_err(|error| error.message));
@@ -384,12 +396,10 @@ mod tests {
         ] {
             let (body, sent) = endless(start, filler);
             let (sender, mut receiver) = mpsc::channel(1);
-            let (started, has_started) = oneshot::channel();
-            let feeding = tokio::spawn(feed(body, "B".to_owned(), sender, started));
+            let feeding = tokio::spawn(feed(body, "B".to_owned(), Escaping::Kubo, sender));
             let error = receiver.recv().await.unwrap().unwrap_err();
             assert!(error.message.contains("before the content of a part"), "{start:?}: {error}");
             assert!(sent.load(Ordering::Relaxed) < 2 * MAX_HEAD_BYTES, "{start:?}");
-            has_started.await.unwrap();
             feeding.abort();
         }
     }

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use pinfold_common::ids::{cid_from_bytes, shorten};
+use pinfold_common::ids::{cid_from_bytes, parse_peer_id, shorten};
 use pinfold_common::model::names::{self, key};
 use pinfold_common::model::pin::{PinOptions, PinRequest};
 use pinfold_common::model::requests::Requests;
@@ -14,9 +14,12 @@ use pinfold_proto::types::{ConfigureName, Kept, Name, Requester};
 
 use super::{Operations, Permission};
 use crate::auth::User;
+use crate::cluster::fanout;
 
 /// Number of bytes of a key's ID in the title under which other users see the key.
 const TITLE_ID_BYTES: usize = 4;
+/// The start of the agent version of an embedded node.
+const EMBEDDED_AGENT: &str = "pinfold-embedded/";
 
 pub struct Key {
     /// What this user calls it.
@@ -27,6 +30,53 @@ pub struct Key {
 impl Operations {
     pub async fn keys(&self, user: &User) -> Result<Vec<Key>> {
         Ok(self.present_and_lost_keys(user).await?.into_iter().filter(|key| key.name.has_key).collect())
+    }
+
+    /// Creates the default key if it is missing, because clients hand out its ID before they publish.
+    pub async fn keys_with_default(&self, user: &User) -> Result<Vec<Key>> {
+        let mut keys = self.keys(user).await?;
+        if keys.iter().any(|key| key.title == key::DEFAULT) {
+            return Ok(keys);
+        }
+        let name = if user.require_own(Permission::Pin).is_ok() {
+            match self.create_key(user, key::DEFAULT, None).await {
+                Ok(name) => name,
+                // Another call may have created it. If not, the other keys are still of use.
+                Err(error) => {
+                    tracing::debug!(%error, "cannot create the default key");
+                    return self.keys(user).await;
+                }
+            }
+        } else {
+            // A reader can create no key, and gets the ID that stands for it. Tenants must not learn that ID.
+            match self.embedded_node_id().await.filter(|_| user.viewer().tenant().is_none()) {
+                Some(id) => Name { id, ..Name::default() },
+                None => return Ok(keys),
+            }
+        };
+        keys.push(Key { title: key::DEFAULT.to_owned(), name });
+        Ok(keys)
+    }
+
+    /// In Kubo, the default key is that of the node. The ID of an embedded node therefore stands for the caller's
+    /// default key.
+    pub async fn stands_for_default_key(&self, text: &str) -> bool {
+        let Ok(id) = parse_peer_id(text) else { return false };
+        self.embedded_node_id().await == Some(id.to_bytes())
+    }
+
+    async fn embedded_node_id(&self) -> Option<Vec<u8>> {
+        let node = fanout::id(&self.cluster).await.ipfs?;
+        node.agent.starts_with(EMBEDDED_AGENT).then_some(node.id)
+    }
+
+    /// The CID to which the user's default key points.
+    pub(super) async fn default_target(&self, user: &User) -> Result<Cid> {
+        let label = self.default_key(user).await?;
+        match self.names(user).await?.iter().find(|name| name.name == label && !name.versions.is_empty()) {
+            Some(name) => cid_from_bytes(names::current(name)),
+            None => Err(Error::not_found("could not resolve name: nothing has been published with your key self")),
+        }
     }
 
     /// A restore without keys leaves their names. The keys of other users have titles that no other key ever gets.

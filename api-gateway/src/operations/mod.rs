@@ -75,6 +75,7 @@ pub use private_content::Subject;
 pub use reading::{NameLookUp, PathReader, Search};
 pub use removals::{ChangedPin, IfGone, Listed, Objects};
 pub use search::SearchPage;
+pub use single_blocks::Announced;
 pub use status::Statuses;
 pub use wait::MAX_WAIT;
 

@@ -72,7 +72,8 @@ impl Operations {
         Ok(PathReader { operations: self.clone(), user: user.clone(), search, cluster, current: Arc::default() })
     }
 
-    /// Replaces `/ipns/<name>` at the start of a clean path by what the name points to.
+    /// Replaces `/ipns/<name>` at the start of a clean path by what the name points to. Only for Kubo's API, in
+    /// which the ID of the node is a name too.
     pub async fn without_name(&self, user: &User, path: &str, how: NameLookUp) -> Result<String> {
         let Some(rest) = path.strip_prefix("/ipns/") else { return Ok(path.to_owned()) };
         user.require_own(Permission::Read)?;
@@ -86,6 +87,9 @@ impl Operations {
             |own: &Name| (text::link(own).as_ref() == Some(&link) || own.domains.contains(&name)) && is_visible(own);
         if let Some(own) = self.all_names().await?.iter().find(|own| !own.versions.is_empty() && is_meant(own)) {
             return Ok(format!("/ipfs/{}{below}", text::cid(current(own))));
+        }
+        if self.stands_for_default_key(&name).await {
+            return Ok(format!("/ipfs/{}{below}", self.default_target(user).await?));
         }
         if how.is_offline {
             return Err(Error::not_found(format!(

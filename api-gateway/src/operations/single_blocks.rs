@@ -16,11 +16,20 @@ use crate::auth::User;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 
+/// Why a block is announced. The audit log has only the roots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Announced {
+    Root,
+    BelowRoot,
+}
+
 impl Operations {
     /// Succeeds if one peer has announced the block.
-    pub async fn announce_block(&self, user: &User, cid: &Cid) -> Result<()> {
+    pub async fn announce_block(&self, user: &User, cid: &Cid, role: Announced) -> Result<()> {
         let viewer = user.require_own(Permission::Pin)?;
-        audit::started(user, "announce a block", cid);
+        if role == Announced::Root {
+            audit::started(user, "announce a block", cid);
+        }
         let request = AnnounceCall { cid: cid.to_bytes(), user: viewer.tenant().map(str::to_owned) };
         let view = self.cluster.view();
         let mut asked = Vec::new();

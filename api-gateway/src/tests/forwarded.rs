@@ -25,11 +25,9 @@ async fn without_users_a_new_peer_lets_other_machines_only_read() {
 #[tokio::test]
 async fn behind_a_proxy_a_refused_upload_has_its_status() {
     let gateway = Gateway::start().await;
-    for (header, status) in [("Accept: */*", 200), ("Via: 1.1 a", 400)] {
-        let request = format!("POST /add?chunker=none\nContent-Type: multipart/form-data; boundary=b\n{header}");
-        let reply = gateway.send_with_body(&request, "--b--\r\n").await;
-        assert_eq!((reply.status, reply.text().contains("chunker")), (status, status == 400));
-    }
+    let request = "POST /add?chunker=none\nContent-Type: multipart/form-data; boundary=b\nVia: 1.1 a";
+    let reply = gateway.send_with_body(request, "--b--\r\n").await;
+    assert_eq!((reply.status, reply.text().contains("chunker")), (400, true));
 }
 
 #[tokio::test]

@@ -339,27 +339,25 @@ async fn peer_lists_contain_an_error_for_a_peer_that_does_not_answer() {
 }
 
 #[tokio::test]
-async fn a_failed_upload_has_an_error_trailer_or_an_error_status_if_it_is_not_streamed() {
-    fn stream_error(reply: &Reply) -> &str {
-        let [error] = reply.trailer("X-Stream-Error")[..] else { panic!("{:?}", reply.trailers) };
-        error
-    }
+async fn an_upload_that_fails_before_its_first_line_has_an_error_status() {
     let gateway = Gateway::start().await;
     let body = "--B\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a\"\r\n\r\nhello\r\n--B--\r\n";
-    let request = |query: &str| format!("POST /add?{query}\nContent-Type: multipart/form-data; boundary=B");
-    let answer = gateway.send_with_body(&request(""), body).await;
-    assert_eq!((answer.status, answer.text().as_str(), header(&answer, "X-Chunked-Output")), (200, "", "1"));
-    assert_eq!((header(&answer, "Cache-Control"), header(&answer, "Connection")), ("no-cache", "close"));
-    assert!(stream_error(&answer).ends_with("no peers to allocate"), "{:?}", answer.trailers);
-    let chunker = gateway.send_with_body(&request("chunker=bogus"), body).await;
-    assert_eq!((chunker.status, stream_error(&chunker)), (200, "unrecognized chunker option: bogus"));
-    let whole = gateway.send_with_body(&request("stream-channels=false"), body).await;
-    assert_eq!((whole.status, &whole.json()["code"]), (500, &json!(500)));
-    let invalid = gateway.send_with_body(&request("chunker=bogus&stream-channels=false"), body).await;
-    assert_eq!((invalid.status, header(&invalid, "X-Pinfold-Code")), (400, "invalid_argument"));
-    assert_eq!(gateway.send_with_body(&request("layout=odd"), body).await.status, 400);
     let escape = body.replace("filename=\"a\"", "filename=\"../a\"");
-    assert!(stream_error(&gateway.send_with_body(&request(""), &escape).await).contains("must not contain '..'"));
+    for (query, body, status, message) in [
+        ("", body, 500, "no peers to allocate"),
+        ("chunker=bogus", body, 400, "unrecognized chunker option: bogus"),
+        ("layout=odd", body, 400, "layout"),
+        ("", &escape, 400, "must not contain '..'"),
+    ] {
+        for is_streamed in [true, false] {
+            let line = format!("POST /add?stream-channels={is_streamed}&{query}");
+            let request = format!("{line}\nContent-Type: multipart/form-data; boundary=B");
+            let answer = gateway.send_with_body(&request, body).await;
+            assert!(answer.status == status && answer.text().contains(message), "{line}: {}", answer.text());
+            assert_eq!(answer.json()["code"], status, "{line}");
+            assert!(!header(&answer, "X-Pinfold-Code").is_empty(), "{line}");
+        }
+    }
 }
 
 // guarantees: S2

@@ -202,3 +202,28 @@ async fn the_timeouts_of_the_ipfs_proxy_close_connections_of_slow_and_silent_cli
     idle.write_all(b"POST /api/v0/pin/ls HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
     assert!(read_to_close(&mut idle).await.starts_with("HTTP/1.1 200 OK\r\n"));
 }
+
+fn standard_input(lines: &str) -> String {
+    format!("--B\r\nContent-Disposition: form-data; name=\"file\"; filename=\"stdin\"\r\n\r\n{lines}\r\n--B--\r\n")
+}
+
+#[tokio::test]
+async fn arguments_in_the_body_follow_those_in_the_url_up_to_a_limit() {
+    let gateway = Gateway::start().await;
+    let call = async |call: &str, body: &str| {
+        send(&gateway.proxy, &format!("POST /api/v0/{call}?arg={CID}\n{FORM}"), body).await
+    };
+    for too_much in [format!("{OTHER}\n").repeat(50_000), "x".repeat(5_000_000)] {
+        let refused = call("pin/add", &standard_input(&too_much)).await;
+        assert!(refused.status == 400 && refused.text().contains("split the list"), "{}", refused.text());
+    }
+    assert_eq!(gateway.send("GET /allocations").await.status, 204);
+
+    let rest = standard_input(&format!("\n{OTHER}\r\n"));
+    for name in ["pin/add", "pin/rm"] {
+        assert_eq!(call(name, &rest).await.json(), json!({"Pins": [CID, OTHER]}), "{name}");
+    }
+    for nothing in ["", "--B--\r\n", &standard_input("")] {
+        assert_eq!(call("pin/add", nothing).await.json(), json!({"Pins": [CID]}), "{nothing:?}");
+    }
+}

@@ -141,7 +141,7 @@ async fn every_http_api_refuses_requests_with_the_same_status_and_login_headers(
 async fn every_call_of_the_ipfs_proxy_is_open_only_to_its_roles() {
     let gateway = start().await;
     // This peer has a Kubo, and the proxy leaves these calls to it.
-    let of_kubo = ["key/", "name/", "diag/", "block/rm", "routing/provide", "files/"];
+    let of_kubo = ["key/", "name/", "diag/", "block/rm", "routing/provide", "provide/", "files/"];
     let own = CALLS.iter().filter(|entry| !of_kubo.iter().any(|start| entry.name.starts_with(start)));
     let own = own.map(|entry| (entry.name, entry.permission)).chain([("files/stat", Permission::Read)]);
     let forwarded = KUBO_READS.into_iter().map(|call| (call, Permission::Read));

@@ -41,7 +41,7 @@ const PINNING: Table = Table {
 const PROXY: Table = Table {
     open: "add, block/put, dag/import, dag/put, pin/add, pin/ls, pin/rm, pin/update, pin/verify, key/gen, key/list, key/ls,
         name/publish, name/resolve, block/get, block/stat, cat, dag/export, dag/get, dag/resolve, dag/stat, files/stat,
-        get, ls, refs, repo/version, resolve, version, key/import, key/rename, key/rm, routing/provide,
+        get, ls, refs, repo/version, resolve, version, key/import, key/rename, key/rm, routing/provide, provide/once,
         files/cp, files/flush, files/ls, files/mkdir, files/mv, files/read, files/rm, files/write",
     closed: "repo/stat, id, routing/findprovs, stats/bw, swarm/peers, bitswap/ledger, bitswap/stat, bitswap/wantlist,
         cid/base32, cid/bases, cid/codecs, cid/format, cid/hashes, commands, refs/local,

@@ -1,5 +1,5 @@
-//! Tests invalid uploads. If the response is streamed, the server sends status 200 before it reads the upload, and
-//! reports errors in a trailer. Otherwise, the response has an error status. In both cases, nothing may be pinned.
+//! Tests invalid uploads. If the response has begun, its trailer has the error. Otherwise, the response has an error
+//! status. In both cases, nothing may be pinned.
 
 use pinfold_test_http::{BOUNDARY, Part, Request};
 use pinfold_tests::cluster::TestCluster;
@@ -122,9 +122,11 @@ fn multipart(body: &[u8]) -> Request {
 impl RefusalChecks<'_> {
     /// Sends the upload twice, with and without a streamed response. Both must report the same error.
     async fn expect_upload_refusal(&mut self, what: &str, request: &Request, message: &str) {
+        let status = if RULES.iter().any(|rule| message.starts_with(rule)) { 500 } else { 400 };
         let authority = self.authority();
         let streamed = match request.send(&authority).await {
             Err(error) => Err(error.to_string()),
+            Ok(reply) if reply.status != 200 || reply.body.is_empty() => super::error_document(&reply, status, message),
             Ok(reply) => {
                 let failure = reply.trailer("x-stream-error").concat();
                 match (reply.status, failure) {
@@ -137,7 +139,6 @@ impl RefusalChecks<'_> {
         let separator = if request.target.ends_with('?') { "" } else { "&" };
         let whole =
             Request { target: format!("{}{separator}stream-channels=false", request.target), ..request.clone() };
-        let status = if RULES.iter().any(|rule| message.starts_with(rule)) { 500 } else { 400 };
         self.expect_refusal(&format!("{what}, not streamed"), &whole, status, message).await;
     }
 }

@@ -66,7 +66,7 @@ async fn the_proxy_treats_names_as_keys() {
     };
     let id = call("key/gen?arg=shop&type=ed25519").await.json()["Id"].as_str().unwrap().to_owned();
     assert!(call("key/gen?arg=shop").await.text().contains("already exists"));
-    assert_eq!(call("key/list?l=true").await.json()["Keys"][1], json!({"Name": "shop", "Id": id}));
+    assert_eq!(call("key/list?l=true").await.json()["Keys"][2], json!({"Name": "shop", "Id": id}));
     let published = call(&format!("name/publish?arg=/ipfs/{cid}&key={id}&ttl=5m0s&lifetime=48h0m0s")).await.json();
     assert_eq!(published, json!({"Name": id, "Value": format!("/ipfs/{cid}")}));
     assert_eq!(state(&cluster, 0, "shop").await["ttl"], 300);

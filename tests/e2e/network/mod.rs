@@ -10,6 +10,7 @@ mod mixed;
 mod names;
 mod offering;
 mod private_content;
+mod providing;
 mod publishing;
 mod punching;
 mod readers;

@@ -3,9 +3,11 @@
 
 mod applications;
 pub mod as_kubo;
+mod default_key;
 mod differential;
 mod mutable_files;
 mod namesakes;
+mod piped;
 mod unpinned;
 
 use std::path::Path;
@@ -79,6 +81,7 @@ async fn use_files(ipfs: &CommandLine<'_>, other: &CommandLine<'_>) {
     ipfs.assert_prints(&["add", "-r", "-Q", "--cid-version", "1", "--pin=false", "tree"], TREE_V1).await;
     ipfs.assert_prints(&["cat", FILE], "hello").await;
     ipfs.assert_prints(&["cat", "-o", "1", "-l", "3", &format!("/ipfs/{TREE}/a.txt")], "ell").await;
+    ipfs.assert_prints(&["cat", &format!("{TREE}/link")], "a.txt").await;
     ipfs.assert_fails(&["cat", TREE], "this dag node is a directory").await;
     ipfs.assert_fails(&["cat", &format!("{TREE}/nope")], "no link named \"nope\"").await;
     let listed = ipfs.run(&["ls", TREE]).await;

@@ -38,6 +38,18 @@ pub const DIFFERENCES: &[Difference] = &[
         adapt: same,
     },
     Difference {
+        samples: &["48-add-bad-chunker"],
+        why: "IPFS Cluster answers a refused upload with status 200, and has the error only in the trailer",
+        correct: |sample| {
+            sample.answer.status = 400;
+            sample.answer.trailers.clear();
+            sample.answer.headers.remove("trailer");
+            sample.answer.headers.remove("x-chunked-output");
+            sample.set_documents(&[json!({"code": 400, "message": "unrecognized chunker option: bogus"})]);
+        },
+        adapt: same,
+    },
+    Difference {
         samples: &["16-pin-bad-alloc"],
         why: "IPFS Cluster silently ignores invalid peer IDs in user-allocations",
         correct: |sample| {

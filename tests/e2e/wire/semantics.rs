@@ -299,10 +299,10 @@ async fn pins_follow_their_mode_invalid_options_are_refused_and_updates_copy_opt
     assert_eq!((&again["name"], &again["metadata"], &again["pin_update"]), (&json!(""), &json!({}), &Value::Null));
 }
 
-/// By default, the response to an upload starts with status 200, so errors are reported in the trailer. If an upload
+/// An upload that fails before its first line gets an error status, and a later failure is in the trailer. If an upload
 /// contains several files, each top-level entry is pinned.
 #[tokio::test(flavor = "multi_thread")]
-async fn uploads_report_errors_in_the_trailer_and_pin_every_entry() {
+async fn uploads_report_their_errors_and_pin_every_entry() {
     let cluster = TestCluster::start(3).await;
     let upload = |query: &str| Request::line(&format!("POST /add?{query}"));
     let hello = [Part::file("hello.txt", b"hello\n")];
@@ -316,16 +316,17 @@ async fn uploads_report_errors_in_the_trailer_and_pin_every_entry() {
         "format=car&wrap-with-directory=true",
         "replication=9",
     ] {
-        let reply = send(&cluster, 0, &upload(query).multipart(&hello)).await;
-        assert_eq!(reply.status, 200, "{query}: {}", reply.text());
-        assert_eq!(reply.header("x-chunked-output"), ["1"], "{query}");
-        let failure: String = reply.trailer("x-stream-error").concat();
-        assert!(!failure.is_empty(), "{query}: no failure: {}", reply.text());
-        let reply = send(&cluster, 0, &upload(&format!("{query}&stream-channels=false")).multipart(&hello)).await;
-        assert!(reply.status == 500 || reply.status == 400, "{query}: {} {}", reply.status, reply.text());
-        assert_eq!(reply.json()["code"], json!(reply.status), "{query}");
-        assert!(reply.header("x-chunked-output").is_empty() && reply.header("trailer").is_empty(), "{query}");
+        for query in [query, &format!("{query}&stream-channels=false")] {
+            let reply = send(&cluster, 0, &upload(query).multipart(&hello)).await;
+            assert!(reply.status == 500 || reply.status == 400, "{query}: {} {}", reply.status, reply.text());
+            assert_eq!(reply.json()["code"], json!(reply.status), "{query}");
+            assert!(reply.header("x-chunked-output").is_empty() && reply.header("trailer").is_empty(), "{query}");
+        }
     }
+    let spoiled = ["a", "b", "c", "../d"].map(|name| Part::file(name, name.as_bytes()));
+    let reply = send(&cluster, 0, &upload("").multipart(&spoiled)).await;
+    assert_eq!((reply.status, &documents(&reply)[0]["name"]), (200, &json!("a")));
+    assert!(reply.trailer("x-stream-error").concat().contains("'..'"), "{:?}", reply.trailers);
     assert_eq!(ask(&cluster, "GET /allocations").await.status, 204, "a failed upload pins nothing");
 
     let several = [Part::file("a.txt", b"a"), Part::file("b.txt", b"b")];

@@ -11,14 +11,13 @@ use pinfold_common::model::pin::{MAX_NAME_BYTES, PinOptions};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use serde::Serialize;
-use tokio::sync::oneshot;
 
 use super::Call;
 use super::cid_text::CidText;
 use super::mutable::ToFiles;
 use super::pins::kept;
 use super::respond::{self, Answer};
-use crate::api::multipart;
+use crate::api::multipart::{self, Escaping};
 use crate::api::pin_options;
 use crate::operations::add::{AddParams, Event, LinkLimits, Placing, Reports, RunningUpload, Shape};
 
@@ -44,8 +43,7 @@ impl Call<'_> {
         params.placing.expected_bytes = http_body::Body::size_hint(&body).lower();
         let is_wrapped = params.shape.wrap_with_directory;
         let to_files = self.to_files(&mut params).await?;
-        let (started, _) = oneshot::channel();
-        let read = |inputs| multipart::feed(body, boundary, inputs, started);
+        let read = |inputs| multipart::feed(body, boundary, Escaping::Kubo, inputs);
         let running = self.operations.start_add(self.user.clone(), ready(Ok(params)), read);
         let adding = Adding { running, is_wrapped, cids: self.cids, to_files };
         respond::lines(stream::unfold(Some(adding), next_lines).boxed()).await

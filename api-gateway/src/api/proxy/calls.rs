@@ -45,6 +45,7 @@ pub enum Command {
     PinRm,
     PinUpdate,
     PinVerify,
+    ProvideOnce,
     Refs,
     RepoGc,
     RepoStat,
@@ -63,6 +64,12 @@ impl Command {
     pub fn is_upload(self) -> bool {
         use Command::{Add, BlockPut, DagImport, DagPut, FilesWrite, KeyImport};
         [Add, BlockPut, DagImport, DagPut, FilesWrite, KeyImport].contains(&self)
+    }
+
+    /// Whether Kubo reads any number of arguments from standard input. Its other calls read one argument there at most.
+    pub fn takes_list(self) -> bool {
+        use Command::{Cat, DagStat, KeyRm, Ls, PinAdd, PinRm, ProvideOnce, Refs, RoutingProvide, SwarmConnect};
+        [Cat, DagStat, KeyRm, Ls, PinAdd, PinRm, ProvideOnce, Refs, RoutingProvide, SwarmConnect].contains(&self)
     }
 
     /// Whether the response is content instead of JSON.
@@ -103,7 +110,7 @@ const fn embedded(name: &'static str, permission: Permission, command: Command) 
     Entry { name, permission, scope: Scope::Embedded, command }
 }
 
-pub static CALLS: [Entry; 50] = [
+pub static CALLS: [Entry; 51] = [
     cluster("add", Permission::Pin, Command::Add),
     cluster("block/put", Permission::Pin, Command::BlockPut),
     cluster("dag/import", Permission::Pin, Command::DagImport),
@@ -134,6 +141,7 @@ pub static CALLS: [Entry; 50] = [
     embedded("key/rm", Permission::Pin, Command::KeyRm),
     embedded("name/publish", Permission::Pin, Command::NamePublish),
     embedded("name/resolve", Permission::Read, Command::NameResolve),
+    embedded("provide/once", Permission::Pin, Command::ProvideOnce),
     embedded("routing/provide", Permission::Pin, Command::RoutingProvide),
     node("block/get", Command::BlockGet),
     node("block/stat", Command::BlockStat),

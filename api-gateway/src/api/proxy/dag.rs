@@ -8,7 +8,6 @@ use futures::{StreamExt as _, stream};
 use ipfs_unixfs::content::{Resolved, read_block, write_export};
 use ipfs_unixfs::path::encode_value;
 use ipfs_unixfs::{HashFunction, codec, convert};
-use tokio::sync::oneshot;
 
 use pinfold_common::formats::json::{append_go_json, to_go_json};
 use pinfold_common::{Cid, Error, Result};
@@ -21,7 +20,7 @@ use super::files::end_of;
 use super::pins::all_kept;
 use super::respond::{self, Answer};
 use super::upload::{File, Files};
-use crate::api::multipart;
+use crate::api::multipart::{self, Escaping};
 use crate::operations::add::{AddParams, CarStats, Event, Format, WithoutRoots};
 use crate::operations::clean_path;
 
@@ -140,7 +139,7 @@ impl Call<'_> {
             ..AddParams::default()
         };
         let boundary = multipart::boundary(&self.parts.headers)?;
-        let read = |inputs| multipart::feed(body, boundary, inputs, oneshot::channel().0);
+        let read = |inputs| multipart::feed(body, boundary, Escaping::Kubo, inputs);
         let mut running = self.operations.start_add(self.user.clone(), ready(Ok(params)), read);
         // Kubo's clients take each line for a successful pin, so the lines wait for the end.
         let mut lines = Vec::new();

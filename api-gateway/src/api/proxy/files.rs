@@ -66,12 +66,13 @@ pub(super) async fn end_of(blocks: &PathReader, path: &str) -> Result<Cid> {
     Ok(blocks.follow(path).await?.cid)
 }
 
+/// As in Kubo, the content of a symbolic link is its target.
 async fn open_file(blocks: &PathReader, path: &str) -> Result<FileNode> {
     let cid = end_of(blocks, path).await?;
     match load(blocks, &cid).await?.kind {
         EntityKind::File(node) => Ok(node),
         EntityKind::Directory(_) | EntityKind::Shard(_) => Err(Error::invalid("this dag node is a directory")),
-        EntityKind::Symlink { .. } => Err(Error::invalid("this dag node is a symlink")),
+        EntityKind::Symlink { target } => Ok(FileNode::leaf(Vec::from(target).into())),
         EntityKind::Other(_) => Err(Error::invalid(format!("{cid}: not a file"))),
     }
 }

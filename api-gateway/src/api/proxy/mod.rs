@@ -4,6 +4,7 @@
 //! proxy for its users.
 
 mod add;
+mod arguments;
 mod blocks;
 mod calls;
 mod cid_text;
@@ -19,6 +20,7 @@ mod paths;
 mod pin_list;
 mod pin_wait;
 mod pins;
+mod provide;
 mod refs;
 mod respond;
 mod stat;
@@ -39,7 +41,6 @@ use metrics::Histogram;
 use pinfold_common::ids::shorten;
 use pinfold_common::memory::ReaderMemory;
 use pinfold_common::query::{Plus, Query, unescape};
-use pinfold_common::text;
 use pinfold_common::time::parse_duration;
 use pinfold_common::{Code, Error, Result};
 use pinfold_http::{CloseConnection, Handler, Spools};
@@ -47,8 +48,6 @@ use pinfold_http::{CloseConnection, Handler, Spools};
 use self::calls::{Command, Refused, Route};
 use self::cid_text::CidText;
 use self::respond::Answer;
-use self::upload::Files;
-use crate::api::multipart;
 use crate::api::pipeline::{ResponseCounters, in_span, span_of, with_access_control};
 use crate::auth::{AccessControl, User};
 use crate::config::NodeKind;
@@ -86,7 +85,7 @@ struct Call<'a> {
     /// The parameters, with the options of Kubo in their normal form.
     query: Query<'a>,
     cids: CidText,
-    /// The values of the parameter `arg`, or the argument in the path.
+    /// The values of the parameter `arg` or the argument in the path, followed by the arguments in the body.
     arguments: Vec<String>,
 }
 
@@ -203,14 +202,8 @@ impl Shared {
 }
 
 impl Call<'_> {
-    async fn handle(mut self, command: Command, mut body: Body) -> Result<Answer> {
-        // Kubo's command line sends the arguments that it reads from standard input as a file.
-        if self.arguments.is_empty() && !command.is_upload() && multipart::boundary(&self.parts.headers).is_ok() {
-            let files = Files::read(&self.parts.headers, std::mem::take(&mut body), self.operations.upload_budget())?;
-            let lines =
-                text::decode(&files.first_content().await?).map_err(|error| Error::invalid(error.to_string()))?;
-            self.arguments = lines.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
-        }
+    async fn handle(mut self, command: Command, sent: Body) -> Result<Answer> {
+        let body = self.take_arguments(command, sent).await?;
         match command {
             Command::Add => self.add(body).await,
             Command::BlockGet => self.block_get().await,
@@ -250,6 +243,7 @@ impl Call<'_> {
             Command::PinRm => self.pin_rm().await,
             Command::PinUpdate => self.pin_update().await,
             Command::PinVerify => self.pin_verify().await,
+            Command::ProvideOnce => self.provide_once().await,
             Command::Refs => self.refs().await,
             Command::RepoGc => self.repo_gc().await,
             Command::RepoStat => self.repo_stat().await,

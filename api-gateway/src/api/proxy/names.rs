@@ -2,11 +2,12 @@
 
 use axum::body::Body;
 use cid::multibase;
+use ipfs_unixfs::content::read_block;
 use pinfold_common::content_address::to_path;
 use pinfold_common::ids::{parse_cid, peer_from_bytes, peer_id_base36};
 use pinfold_common::model::names::{key, text};
 use pinfold_common::time::parse_duration;
-use pinfold_common::{Error, Result};
+use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::types::{Name, PublishName, PublishSettings};
 use serde_json::{Value, json};
 
@@ -14,7 +15,11 @@ use super::Call;
 use super::cid_text::base_of_name;
 use super::respond::{self, Answer};
 use super::upload::Files;
-use crate::operations::{MAX_WAIT, clean_path};
+use crate::config::NodeKind;
+use crate::operations::{MAX_WAIT, NameLookUp, clean_path};
+
+/// Maximum size of a key file, with room for the comments that PEM allows.
+const MAX_KEY_FILE_BYTES: usize = 2 * 1024 * 1024;
 
 impl Call<'_> {
     pub(super) async fn key_gen(&self) -> Result<Answer> {
@@ -32,13 +37,15 @@ impl Call<'_> {
     pub(super) async fn key_import(&self, body: Body) -> Result<Answer> {
         self.ipns_base()?;
         let title = self.argument()?;
-        let file = Files::read(&self.parts.headers, body, self.operations.upload_budget())?.first_content().await?;
+        let files = Files::read(&self.parts.headers, body, self.operations.upload_budget())?;
+        let too_large = || Error::invalid("the file is too large for a key; send the result of `ipfs key export`");
+        let file = files.first_content(MAX_KEY_FILE_BYTES).await?.ok_or_else(too_large)?;
         let name = self.operations.create_key(&self.user, title, Some(key::from_file(file.into())?)).await?;
         Ok(respond::json(&self.key_json(title, &name)?))
     }
 
     pub(super) async fn key_list(&self) -> Result<Answer> {
-        let mut keys = self.operations.keys(&self.user).await?;
+        let mut keys = self.operations.keys_with_default(&self.user).await?;
         keys.sort_by(|one, other| one.title.cmp(&other.title));
         let keys = keys.iter().map(|key| self.key_json(&key.title, &key.name)).collect::<Result<Vec<_>>>()?;
         Ok(respond::json(&json!({ "Keys": keys })))
@@ -65,15 +72,9 @@ impl Call<'_> {
 
     /// Answers when the name has moved.
     pub(super) async fn name_publish(&self) -> Result<Answer> {
-        let path = to_path(self.argument()?)?;
-        if path.starts_with("/ipns/") {
-            return Err(Error::invalid(
-                "a name of the cluster points to content; to keep what another name points to, use `ctl pin follow`",
-            ));
-        }
         self.ipns_base()?;
-        let cid = self.cid_of(&path).await?;
         let label = self.name_of_key().await?;
+        let cid = self.published_cid().await?;
         let mut request = PublishName { name: label, cid: cid.to_bytes(), ..PublishName::default() };
         if !self.query.get("ttl").is_empty() {
             let ttl = parse_duration(self.query.get("ttl")).map_err(|error| error.context("parameter ttl invalid"))?;
@@ -89,6 +90,18 @@ impl Call<'_> {
             )));
         }
         Ok(respond::json(&json!({ "Name": self.id_text(&name)?, "Value": format!("/ipfs/{cid}") })))
+    }
+
+    /// A name of the cluster points to content, so another name stands for its present target.
+    async fn published_cid(&self) -> Result<Cid> {
+        let given = clean_path(&to_path(self.argument()?)?)?;
+        let how = NameLookUp { is_offline: self.is_offline()?, is_one_step: false, is_fresh: true };
+        let cid = self.cid_of(&self.operations.without_name(&self.user, &given, how).await?).await?;
+        // Kubo fails if it finds no first block. A pending version would move the name long after such a failure.
+        if self.config.node == NodeKind::Embedded && self.config.fetches && self.query.flag("resolve", true)? {
+            read_block(&self.blocks()?, &cid).await?;
+        }
+        Ok(cid)
     }
 
     pub(super) async fn name_resolve(&self) -> Result<Answer> {
@@ -107,7 +120,7 @@ impl Call<'_> {
     /// As in Kubo, a key can be given by its name or its ID, and only the default one need not be created first.
     async fn name_of_key(&self) -> Result<String> {
         let key = self.query.get("key");
-        if matches!(key, "" | key::DEFAULT) {
+        if matches!(key, "" | key::DEFAULT) || self.operations.stands_for_default_key(key).await {
             return self.operations.default_key(&self.user).await;
         }
         let id = pinfold_common::ids::parse_peer_id(key).ok().map(|id| id.to_bytes());

@@ -29,7 +29,7 @@ use crate::cluster::fanout::Scope;
 use crate::operations::Operations;
 
 /// The version of Kubo that the IPFS proxy claims to have. Applications check it to find out which calls exist.
-const KUBO_VERSION: &str = "0.44.0";
+const KUBO_VERSION: &str = "0.43.1";
 /// Version of Kubo's repository format in [`KUBO_VERSION`].
 const REPO_VERSION: &str = "18";
 /// Default media type of a request body.

@@ -143,7 +143,7 @@ const fn of_command(command: Command) -> &'static [Definition] {
         Command::NamePublish => options![
             "ipns-base" Text Obeyed, "key" | "k" Text Obeyed, "ttl" Text Obeyed, "sequence" Integer Refused,
             "allow-delegated" Bool WithoutEffect, "allow-offline" Bool WithoutEffect, "lifetime" | "t" Text WithoutEffect,
-            "quieter" | "Q" Bool WithoutEffect, "resolve" Bool WithoutEffect, "v1compat" Bool WithoutEffect,
+            "quieter" | "Q" Bool WithoutEffect, "resolve" Bool Obeyed, "v1compat" Bool WithoutEffect,
         ],
         Command::NameResolve => options![
             "recursive" | "r" Bool Obeyed, "dht-record-count" | "dhtrc" Integer WithoutEffect,
@@ -164,6 +164,7 @@ const fn of_command(command: Command) -> &'static [Definition] {
         Command::PinRm => options!["recursive" | "r" Bool Obeyed],
         Command::PinUpdate => options!["unpin" Bool Obeyed],
         Command::PinVerify => options!["verbose" Bool Obeyed, "quiet" | "q" Bool Obeyed],
+        Command::ProvideOnce => options!["recursive" | "r" Bool Obeyed],
         Command::Refs => options![
             "edges" | "e" Bool Obeyed, "format" Text Obeyed, "max-depth" Integer Obeyed, "recursive" | "r" Bool Obeyed,
             "unique" | "u" Bool Obeyed,
@@ -178,7 +179,7 @@ const fn of_command(command: Command) -> &'static [Definition] {
             "recursive" | "r" Bool Obeyed,
         ],
         Command::RoutingFindprovs => options!["num-providers" | "n" Integer Obeyed, "verbose" | "v" Bool WithoutEffect],
-        Command::RoutingProvide => options!["recursive" | "r" Bool Refused, "verbose" | "v" Bool WithoutEffect],
+        Command::RoutingProvide => options!["recursive" | "r" Bool Obeyed, "verbose" | "v" Bool WithoutEffect],
         Command::StatsBw => options![
             "peer" | "p" Text Refused, "poll" Bool Refused, "proto" | "t" Text Refused,
             "interval" | "i" Text WithoutEffect,

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use pinfold_common::address::{parse_multiaddr, peer_of};
+use pinfold_common::content_address::to_cid;
 use pinfold_common::formats::json::append_go_json;
-use pinfold_common::ids::{parse_cid, peer_from_bytes, shorten};
+use pinfold_common::ids::{peer_from_bytes, shorten};
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::SwarmCall;
 use serde_json::json;
@@ -91,19 +92,12 @@ impl Call<'_> {
         })))
     }
 
-    pub(super) async fn routing_provide(&self) -> Result<Answer> {
-        for text in self.arguments()? {
-            self.operations.announce_block(&self.user, &parse_cid(text)?).await?;
-        }
-        respond::lines(stream::empty().boxed()).await
-    }
-
     pub(super) async fn routing_findprovs(&self) -> Result<Answer> {
         let wanted = self.integer("num-providers")?.unwrap_or(DEFAULT_PROVIDERS);
         if wanted == 0 {
             return Err(Error::invalid("number of providers must be greater than 0"));
         }
-        let found = self.operations.find_providers(&self.user, &parse_cid(self.argument()?)?, false).await?;
+        let found = self.operations.find_providers(&self.user, &to_cid(self.argument()?)?, false).await?;
         if found.nodes.is_empty() && found.routers.iter().all(|router| !router.error.is_empty()) {
             let why = match found.routers.first() {
                 Some(router) => format!("{}: {}", router.router, router.error),

@@ -9,10 +9,10 @@ use futures::stream::{self, BoxStream};
 use http::HeaderMap;
 use ipfs_unixfs::MAX_BLOCK_BYTES;
 use pinfold_common::{Error, Result};
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinHandle;
 
-use crate::api::multipart;
+use crate::api::multipart::{self, Escaping};
 use crate::operations::add::{Budget, Input, Reservation};
 
 /// Maximum number of received pieces of a file that wait to be processed.
@@ -33,8 +33,7 @@ impl Files {
     pub fn read(headers: &HeaderMap, body: Body, budget: Budget) -> Result<Files> {
         let boundary = multipart::boundary(headers)?;
         let (sender, inputs) = mpsc::channel(QUEUE_SIZE);
-        let (started, _) = oneshot::channel();
-        let reading = tokio::spawn(multipart::feed(body, boundary, sender, started));
+        let reading = tokio::spawn(multipart::feed(body, boundary, Escaping::Kubo, sender));
         Ok(Files { inputs: Arc::new(Mutex::new(inputs)), reading, budget })
     }
 
@@ -62,11 +61,11 @@ impl Files {
         results.boxed()
     }
 
-    /// Returns the content of the first file. Empty if there is none.
-    pub async fn first_content(mut self) -> Result<Bytes> {
+    /// Returns the content of the first file, or `None` if it is larger than `max_bytes`. Empty if there is no file.
+    pub async fn first_content(mut self, max_bytes: usize) -> Result<Option<Bytes>> {
         match self.next().await? {
-            Some(file) => file.content().await,
-            None => Ok(Bytes::new()),
+            Some(file) => file.content_up_to(max_bytes).await,
+            None => Ok(Some(Bytes::new())),
         }
     }
 
@@ -114,9 +113,16 @@ pub struct File {
 }
 
 impl File {
-    /// Returns the content of a file. Fails if the file is larger than a block. The content counts towards the memory
-    /// limit of uploads until the last reference to it is dropped.
+    /// Returns the content of a file. Fails if the file is larger than a block.
     pub async fn content(self) -> Result<Bytes> {
+        self.content_up_to(MAX_BLOCK_BYTES).await?.ok_or_else(|| {
+            Error::invalid(format!("produced block is over 2MiB: the file has more than {MAX_BLOCK_BYTES} bytes"))
+        })
+    }
+
+    /// Returns `None` if the file is larger. The content counts towards the memory limit of uploads until the last
+    /// reference to it is dropped.
+    async fn content_up_to(self, max_bytes: usize) -> Result<Option<Bytes>> {
         let File { inputs, mut memory } = self;
         let mut inputs = inputs.lock().await;
         let mut content = Vec::new();
@@ -124,19 +130,17 @@ impl File {
             match inputs.recv().await.transpose()? {
                 Some(Input::Data(data)) => {
                     let size = content.len() + data.len();
-                    if size > MAX_BLOCK_BYTES {
-                        return Err(Error::invalid(format!(
-                            "produced block is over 2MiB: the file has more than {MAX_BLOCK_BYTES} bytes"
-                        )));
+                    if size > max_bytes {
+                        return Ok(None);
                     }
                     if size > content.capacity() {
-                        let capacity = size.max(2 * content.capacity()).min(MAX_BLOCK_BYTES);
+                        let capacity = size.max(2 * content.capacity()).min(max_bytes);
                         memory.resize(capacity).await?;
                         content.reserve_exact(capacity - content.len());
                     }
                     content.extend_from_slice(&data);
                 }
-                Some(Input::EndOfFile) => return Ok(memory.for_data(content.into())),
+                Some(Input::EndOfFile) => return Ok(Some(memory.for_data(content.into()))),
                 Some(Input::Directory { .. } | Input::File { .. } | Input::Symlink { .. }) | None => {
                     return Err(Error::invalid("the upload ended in the middle of a file"));
                 }

@@ -15,11 +15,10 @@ use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, Result};
 use pinfold_http::Spools;
 use pinfold_proto::types::Kept;
-use tokio::sync::oneshot;
 
 use super::Call;
 use super::respond::{self, Answer, SuccessTrailer};
-use crate::api::multipart;
+use crate::api::multipart::{self, Escaping};
 use crate::api::pin_options;
 use crate::api::pipeline::request_key;
 use crate::auth::User;
@@ -33,7 +32,6 @@ impl Call<'_> {
     pub(super) async fn add(&self, body: Body) -> Result<Answer> {
         let boundary = multipart::boundary(&self.parts.headers)?;
         let params = self.add_params()?;
-        // Like IPFS Cluster, report invalid values of `shard` and `chunker` in the trailer, after status 200.
         let chunker = if self.query.flag("shard", false)? {
             Err(Error::invalid("block doesn't fit in empty shard: shard size too small?"))
         } else {
@@ -41,7 +39,6 @@ impl Call<'_> {
         };
         let is_streamed = self.query.flag("stream-channels", true)?;
 
-        let (started, has_started) = oneshot::channel();
         let expected_bytes = http_body::Body::size_hint(&body).lower();
         let params = chunker.map(|chunker| AddParams {
             shape: Shape { chunker, ..params.shape },
@@ -49,18 +46,15 @@ impl Call<'_> {
             ..params
         });
         let states_privacy = params.as_ref().is_ok_and(|params| params.pin.privacy.is_some());
-        let read = |inputs| multipart::feed(body, boundary, inputs, started);
+        let read = |inputs| multipart::feed(body, boundary, Escaping::Kubo, inputs);
         let running = self.rest.operations.start_add(self.user.clone(), ready(params), read);
-        // Wait until the body is being read, because the server then sends `100 Continue` to clients that expect it.
-        // This must happen before the response.
-        let _ = has_started.await;
         let reporter = states_privacy.then(|| (self.rest.operations.clone(), self.user.clone()));
         let running = Entries { running, reporter, held: None };
 
         let answered = match self.parts.extensions.get::<Spools>() {
             _ if !is_streamed => collected(running).await,
             Some(spools) => spooled(running, spools).await,
-            None => Ok(streamed(running)),
+            None => streamed(running).await,
         };
         let mut answer = answered.unwrap_or_else(|error| respond::error(&error));
         let headers = answer.headers_mut();
@@ -125,13 +119,15 @@ impl Call<'_> {
     }
 }
 
-/// Sends status 200 at once and events as they occur. Errors are reported in the trailer.
-fn streamed(running: Entries) -> Answer {
-    let lines = respond::lines_body(Bytes::new(), lines(running), SuccessTrailer::Absent);
+/// Sends events as they occur. The status waits for the first one, and a later error is reported in the trailer.
+async fn streamed(running: Entries) -> Result<Answer> {
+    let mut rest = lines(running).fuse().boxed();
+    let first = rest.next().await.transpose()?.unwrap_or_default();
+    let lines = respond::lines_body(first, rest, SuccessTrailer::Absent);
     let mut answer = respond::document(StatusCode::OK, lines);
     answer.headers_mut().insert(CHUNKED_OUTPUT, HeaderValue::from_static("1"));
     answer.headers_mut().insert(TRAILER, HeaderValue::from_static("X-Stream-Error"));
-    answer
+    Ok(answer)
 }
 
 /// Sends the same lines when the upload has succeeded, because a proxy may drop the trailer.

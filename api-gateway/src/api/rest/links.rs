@@ -10,12 +10,12 @@ use pinfold_common::{Code, Error, Result};
 use pinfold_http::ClientAddress;
 use pinfold_proto::api::CreateUploadLinkRequest;
 use serde_json::json;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::respond::{self, Answer};
 use super::{Call, Rest};
-use crate::api::multipart;
+use crate::api::multipart::{self, Escaping};
 use crate::api::pin_options;
 use crate::api::revocation::revocable_request;
 use crate::auth::User;
@@ -90,7 +90,7 @@ impl Call<'_> {
 
         // This also discards the rest of a refused upload for a while. Browsers read no answer before they have sent it.
         let (inputs, input) = mpsc::channel(QUEUE_SIZE);
-        tokio::spawn(multipart::feed(body, boundary, inputs, oneshot::channel().0));
+        tokio::spawn(multipart::feed(body, boundary, Escaping::ByClient, inputs));
         match self.rest.operations.upload_with_link(&link?, request_bytes, ReceiverStream::new(input)).await {
             Ok(root) => Ok(respond::json(&json!({ "cid": root.to_string() }))),
             Err(error) if error.message.starts_with(TOO_LARGE) => {

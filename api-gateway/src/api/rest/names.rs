@@ -12,11 +12,10 @@ use pinfold_common::size::parse_size;
 use pinfold_common::time::parse_duration;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::types::{ConfigureName, Following, Name, PublishName, PublishSettings, Sharing};
-use tokio::sync::oneshot;
 
 use super::Call;
 use super::respond::{self, Answer};
-use crate::api::multipart;
+use crate::api::multipart::{self, Escaping};
 use crate::api::pin_options;
 use crate::operations::Subject;
 use crate::operations::add::{AddParams, Format, Placing, Shape};
@@ -58,7 +57,7 @@ impl Call<'_> {
             placing: Placing { expected_bytes: http_body::Body::size_hint(&body).lower(), ..of_version.placing },
             ..of_version
         };
-        let read = |inputs| multipart::feed(body, boundary, inputs, oneshot::channel().0);
+        let read = |inputs| multipart::feed(body, boundary, Escaping::Kubo, inputs);
         let upload = operations.start_add(self.user.clone(), ready(Ok(params)), read);
         let published = operations.publish_upload(&self.user, upload, move || request).await?;
         self.moved(published, wait).await

@@ -1,0 +1,95 @@
+//! The key `self`, and what `name/publish` takes as a path.
+
+use pinfold_test_http::Request;
+use pinfold_tests::content;
+use serde_json::{Value, json};
+
+use super::as_kubo::{Rpc, start, with_tenants};
+use crate::users::{ANN, BOB, EVE, as_ann};
+
+impl Rpc<'_> {
+    async fn text_of(&self, call: &str, field: &str) -> String {
+        self.ok(call).await.json()[field].as_str().unwrap().to_owned()
+    }
+
+    async fn default_key(&self) -> Value {
+        let list = self.ok("key/list").await.json();
+        let keys = list["Keys"].as_array().unwrap();
+        keys.iter().find(|key| key["Name"] == "self").unwrap_or_else(|| panic!("{list}"))["Id"].clone()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn self_is_listed_from_the_start_with_the_id_that_it_keeps() {
+    let cluster = with_tenants().await;
+    let node = Rpc(&cluster, ANN).text_of("id?peerid-base=base36", "ID").await;
+    for user in [ANN, BOB] {
+        let rpc = Rpc(&cluster, user);
+        let listed = rpc.default_key().await;
+        assert_ne!(listed, node, "nothing is signed with the key of the node");
+        assert_eq!(rpc.ok("name/publish?arg=bafkqaaa").await.json()["Name"], listed);
+    }
+
+    as_ann(&cluster, 0, &["user", "set", "--role=read", "eve"], "").await;
+    let names = as_ann(&cluster, 0, &["name", "ls"], "").await.lines().count();
+    assert_eq!(Rpc(&cluster, EVE).default_key().await, node);
+    assert_eq!(as_ann(&cluster, 0, &["name", "ls"], "").await.lines().count(), names, "a reader creates no name");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_id_of_the_node_means_the_default_key_of_each_caller() {
+    let cluster = with_tenants().await;
+    let ann = Rpc(&cluster, ANN);
+    let node = ann.text_of("id", "ID").await;
+    let in_base36 = ann.text_of("id?peerid-base=base36", "ID").await;
+    for (seed, user) in [(1, ANN), (2, BOB)] {
+        let rpc = Rpc(&cluster, user);
+        let unpublished = rpc.call(&format!("name/resolve?arg={node}")).await.text();
+        assert!(unpublished.contains("nothing has been published"), "{unpublished}");
+
+        let cid = rpc.add("", seed, 100).await.unwrap();
+        assert_eq!(rpc.ok(&format!("name/publish?arg={cid}&key={node}")).await.json()["Name"], rpc.default_key().await);
+        for id in [&node, &in_base36] {
+            for call in ["name/resolve?arg=", "resolve?arg=/ipns/", "resolve?recursive=false&arg=ipns://"] {
+                assert_eq!(rpc.text_of(&format!("{call}{id}"), "Path").await, format!("/ipfs/{cid}"), "{call}");
+            }
+            assert_eq!(rpc.ok(&format!("cat?arg=/ipns/{id}")).await.body, content::bytes(seed, 100));
+            assert_eq!(rpc.ok(&format!("pin/add?arg=/ipns/{id}")).await.json()["Pins"], json!([cid]));
+        }
+    }
+    let elsewhere = Request::new("GET", &format!("/ipns/{in_base36}")).header("Host", "127.0.0.1");
+    assert!(elsewhere.send(&cluster.port(0, "ipfs.gateway")).await.unwrap().status >= 400);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn publishing_a_name_takes_its_present_target_and_reveals_nothing_private() {
+    let cluster = with_tenants().await;
+    let ann = Rpc(&cluster, ANN);
+    let source = ann.text_of("key/gen?arg=source", "Id").await;
+    let copy = ann.text_of("key/gen?arg=copy", "Id").await;
+    let first = format!("/ipfs/{}", ann.add("", 1, 100).await.unwrap());
+    ann.ok(&format!("name/publish?key=source&arg={first}")).await;
+    assert_eq!(ann.text_of(&format!("name/publish?key=copy&arg=/ipns/{source}"), "Value").await, first);
+
+    as_ann(&cluster, 0, &["name", "set", "source", "--private"], "").await;
+    let secret = ann.add("private=true", 2, 100).await.unwrap();
+    ann.ok(&format!("name/publish?key=source&arg={secret}")).await;
+    let refused = ann.call(&format!("name/publish?key=copy&arg=/ipns/{source}")).await.text();
+    assert!(refused.contains("this content is private"), "{refused}");
+    assert_eq!(ann.text_of(&format!("name/resolve?arg={copy}"), "Path").await, first);
+
+    let hidden = Rpc(&cluster, BOB).call(&format!("name/publish?arg=/ipns/{source}")).await.text();
+    assert!(hidden.contains("could not resolve name") && !hidden.contains(&secret), "{hidden}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn publishing_content_that_cannot_be_found_changes_nothing() {
+    let cluster = start(Vec::new()).await;
+    let rpc = Rpc(&cluster, ANN);
+    let publish = format!("name/publish?arg={}&timeout=2s", content::absent_cid(1));
+
+    assert!(rpc.call(&publish).await.text().contains("context deadline exceeded"));
+
+    assert_eq!(cluster.rest(0).get("/names").await.json(), json!({"names": []}));
+    assert!(cluster.rest(0).allocations().await.is_empty());
+}

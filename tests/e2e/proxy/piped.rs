@@ -1,0 +1,61 @@
+//! Arguments that the command `ipfs` reads from standard input. It puts the first line into the URL, and the others into
+//! the body.
+
+use std::process::Stdio;
+
+use pinfold_tests::cluster::TIMEOUT;
+use pinfold_tests::needs::{Need, are_met};
+use tokio::process::Command;
+
+use super::{CommandLine, FILE, FOLDER, TREE, address, as_kubo, write_tree};
+
+/// Never dialed, because the line after it is invalid.
+const UNUSED_ADDRESS: &str = "/ip4/127.0.0.1/tcp/0/p2p/12D3KooWKsZHgmciBELDDpsrQe5gBuqDQfgmAgRcVTsPAUAeZg3Y";
+
+impl CommandLine<'_> {
+    /// Returns the output, followed by the errors.
+    async fn piped(&self, arguments: &[&str], lines: &[&str]) -> String {
+        let list = self.folder.join("list");
+        std::fs::write(&list, lines.join("\n") + "\n").unwrap();
+        let mut command = Command::new("ipfs");
+        command.args(["--api", &self.api]).args(arguments).env("IPFS_PATH", self.folder.join("none"));
+        command.stdin(Stdio::from(std::fs::File::open(list).unwrap())).kill_on_drop(true);
+        let output = tokio::time::timeout(TIMEOUT, command.output()).await.unwrap().unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim_end().to_owned()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_line_of_standard_input_is_an_argument() {
+    if !are_met(&[Need::Kubo]) {
+        return;
+    }
+    let cluster = as_kubo::start(Vec::new()).await;
+    let folder = tempfile::tempdir().unwrap();
+    write_tree(&folder.path().join("tree"));
+    let ipfs = CommandLine { api: address(&cluster, 0), folder: folder.path() };
+    ipfs.run(&["add", "-r", "tree"]).await;
+
+    let calls: [(&[&str], [&str; 2]); 5] = [
+        (&["cat"], [FILE, FILE]),
+        (&["ls"], [TREE, FOLDER]),
+        (&["refs"], [TREE, FOLDER]),
+        (&["dag", "stat", "--progress=false"], [FILE, FOLDER]),
+        (&["pin", "add"], [FILE, FOLDER]),
+    ];
+    for (call, lines) in calls {
+        let piped = ipfs.piped(call, &lines).await;
+        assert_eq!(piped, ipfs.run(&[call, &lines].concat()).await, "{call:?}");
+    }
+    assert_eq!(ipfs.piped(&["pin", "rm"], &[FILE, FOLDER]).await, format!("unpinned {FILE}\nunpinned {FOLDER}"));
+    for key in ["one", "two"] {
+        ipfs.run(&["key", "gen", key]).await;
+    }
+    assert_eq!(ipfs.piped(&["key", "rm"], &["one", "two"]).await, "one\ntwo");
+    for (call, first) in [(["routing", "provide"], FILE), (["swarm", "connect"], UNUSED_ADDRESS)] {
+        let refused = ipfs.piped(&call, &[first, "second-line"]).await;
+        assert!(refused.contains("second-line"), "{call:?}: {refused}");
+    }
+    // As in Kubo, a call that takes one argument reads one line.
+    assert_eq!(ipfs.piped(&["block", "stat"], &[FILE, FOLDER]).await, ipfs.run(&["block", "stat", FILE]).await);
+}
