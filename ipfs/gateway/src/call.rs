@@ -101,11 +101,13 @@ impl Call<'_> {
     }
 
     /// Returns the part of the content that the client has requested. A client that continues a download names the
-    /// `ETag` of its first part in the header `If-Range`. If the content has changed since then, the client gets all of
-    /// it.
+    /// `ETag` or the time of its first part in the header `If-Range`. If the content has changed since then, the client
+    /// gets all of it.
     pub fn part(&self, reply: &Reply, size: u64) -> Part {
         let first_part = header(self.headers, "if-range");
-        if !first_part.is_empty() && first_part != reply.etag() {
+        // Two versions of a name may have the same time, and the client would join their parts.
+        let has_same_time = self.freshness == Freshness::Immutable && first_part == reply.last_modified();
+        if !first_part.is_empty() && first_part != reply.etag() && !has_same_time {
             return Part::Whole;
         }
         Part::parse(Some(header(self.headers, "range")), size)

@@ -18,7 +18,7 @@ use crate::file::File;
 use crate::format::{Format, negotiate};
 use crate::pages::shared_folder_page;
 use crate::reply::{Failure, Reply};
-use crate::{AnyBlockSource, Denylist, etag, file, media_type, tar, trustless, web};
+use crate::{AnyBlockSource, Denylist, etag, file, listing, media_type, tar, trustless};
 
 /// Browsers show a picture or a film as a page, which must be able to load it.
 const POLICY: &str =
@@ -84,14 +84,20 @@ impl Download<'_> {
             return Ok(reply);
         }
         let reply = Reply::new(StatusCode::OK).with("etag", &tag);
-        match load(&call.blocks, &resolved.cid).await?.kind {
+        let entity = load(&call.blocks, &resolved.cid).await?;
+        match entity.kind {
             EntityKind::File(node) => {
-                let reply = file::send(None, &call, reply, File { cid: resolved.cid, node, name: Some(name.clone()) });
-                Ok(without_code(reply.await?, &name, call.is_download()))
+                let file = File { cid: resolved.cid, node, mtime: entity.attributes.mtime, name: Some(name.clone()) };
+                let reply = file::send(None, &call, reply, file).await?;
+                // A browser would replace the headers of its copy.
+                if reply.status_code() == StatusCode::NOT_MODIFIED {
+                    return Ok(reply);
+                }
+                Ok(without_code(reply, &name, call.is_download()))
             }
             kind @ (EntityKind::Directory(_) | EntityKind::Shard(_)) => {
                 let link_bytes = head.uri.path().len() + link_query.len();
-                let listing = web::read_listing(&call, resolved.cid, kind, link_bytes).await?;
+                let listing = listing::read(&call, resolved.cid, kind, link_bytes).await?;
                 let page = shared_folder_page(top_name, url, &call.resource.segments, link_query, &listing);
                 Ok(Reply::html(StatusCode::OK, call.hold(page)))
             }

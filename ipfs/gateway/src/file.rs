@@ -5,15 +5,18 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
-use ipfs_unixfs::FileNode;
 use ipfs_unixfs::content::{ReadError, read_file};
+use ipfs_unixfs::{FileNode, Mtime};
 use pinfold_base::Cid;
+use pinfold_base::time::Timestamp;
 
 use crate::compression::Compressor;
 
 use super::call::{Call, Hosting, header};
 use super::compression::{accepts_gzip, is_worthwhile};
+use super::conditions::{self, Validators, Verdict};
 use super::escape::{Disposition, content_disposition};
+use super::http_date;
 use super::media_type::{self, SNIFF_BYTES};
 use super::range::Part;
 use super::reply::{Failure, Reply};
@@ -25,6 +28,7 @@ const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-moda
 pub struct File {
     pub cid: Cid,
     pub node: FileNode,
+    pub mtime: Option<Mtime>,
     /// Determines the media type. Without a known extension, the content does.
     pub name: Option<String>,
 }
@@ -36,8 +40,34 @@ pub async fn send(
     reply: Reply,
     file: File,
 ) -> Result<Reply, Failure> {
+    if reply.status_code() != StatusCode::OK {
+        return send_part(compressor, call, reply, file, Part::Whole).await;
+    }
+    let modified_at = conditions::modified_at(file.mtime, Timestamp::now().seconds);
+    match conditions::judge(call.headers, &Validators { tag: reply.etag(), modified_at, freshness: call.freshness }) {
+        Verdict::Send => {}
+        Verdict::NotModified => return Ok(reply.status(StatusCode::NOT_MODIFIED)),
+        Verdict::Failed => {
+            let message = "the file is not the version that If-Match or If-Unmodified-Since asks for";
+            return Err(Failure::new(StatusCode::PRECONDITION_FAILED, message));
+        }
+    }
+    let reply = match modified_at {
+        Some(seconds) => reply.with("last-modified", &http_date::format(seconds)),
+        None => reply,
+    };
+    let part = call.part(&reply, file.node.size_bytes());
+    send_part(compressor, call, reply, file, part).await
+}
+
+async fn send_part(
+    compressor: Option<&Compressor>,
+    call: &Call<'_>,
+    reply: Reply,
+    file: File,
+    part: Part,
+) -> Result<Reply, Failure> {
     let size = file.node.size_bytes();
-    let part = if reply.status_code() == StatusCode::OK { call.part(&reply, size) } else { Part::Whole };
     let (reply, range) = match part {
         Part::Whole => (reply, 0..size),
         Part::Bytes(range) => {

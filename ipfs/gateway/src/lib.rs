@@ -10,6 +10,7 @@ mod absence;
 mod address;
 mod call;
 mod compression;
+mod conditions;
 mod config;
 mod denylist;
 mod download;
@@ -17,6 +18,8 @@ mod escape;
 mod etag;
 mod file;
 mod format;
+pub mod http_date;
+mod listing;
 mod media_type;
 mod node;
 mod pages;
@@ -129,7 +132,8 @@ impl Gateway {
             _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "the gateway is read-only")),
         };
         let reply = answered.unwrap_or_else(|failure| failure.into_reply(&head.headers));
-        // Otherwise, a cache could store the page of one site under the host of another.
-        reply.varying_by("X-Forwarded-Host, X-Forwarded-Proto").finish(&head.method, &self.0.config.headers)
+        // Otherwise, a cache could send a block in place of a page or the reverse, or the page of one site under the
+        // host of another.
+        reply.varying_by("Accept, X-Forwarded-Host, X-Forwarded-Proto").finish(&head.method, &self.0.config.headers)
     }
 }

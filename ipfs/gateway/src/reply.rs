@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_EXPOSE_HEADERS, CONTENT_LENGTH, ETAG,
+    ACCESS_CONTROL_EXPOSE_HEADERS, CONTENT_LENGTH, ETAG, LAST_MODIFIED,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use ipfs_unixfs::content::ReadError;
@@ -82,6 +82,11 @@ impl Reply {
     /// The value of the header `ETag`, or an empty string.
     pub fn etag(&self) -> &str {
         self.headers.get(ETAG).and_then(|tag| tag.to_str().ok()).unwrap_or_default()
+    }
+
+    /// The value of the header `Last-Modified`, or an empty string.
+    pub fn last_modified(&self) -> &str {
+        self.headers.get(LAST_MODIFIED).and_then(|time| time.to_str().ok()).unwrap_or_default()
     }
 
     pub fn has_type(&self, media_type: &str) -> bool {

@@ -140,6 +140,10 @@ async fn dispatch(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
             reply = call.cached(reply);
         }
     }
+    // Caches would guess a lifetime from the age of the file, and keep an old file for months.
+    if reply.has_header("last-modified") && !reply.has_header("cache-control") {
+        reply = reply.with("cache-control", "no-cache");
+    }
     // A website is not the document that the URL with the parameter `format` would name.
     let is_document = !call.requested.is_for_website()
         || call.requested.format.is_some_and(|format| reply.has_type(format.media_type()));

@@ -132,5 +132,6 @@ async fn send(shared: &Shared, call: &Call<'_>, page: Page, status: StatusCode) 
     let roots: Vec<String> = page.entry.roots.iter().map(Cid::to_string).collect();
     let reply = Reply::new(status).with("etag", &tag).with("x-ipfs-roots", &roots.join(","));
     let name = page.asked.last().map(|name: &BString| name.to_str_lossy().into_owned());
-    file::send(Some(&shared.compressor), call, reply, File { cid: page.entry.cid, node: page.file, name }).await
+    let file = File { cid: page.entry.cid, node: page.file, mtime: page.entry.attributes.mtime, name };
+    file::send(Some(&shared.compressor), call, reply, file).await
 }

@@ -1,5 +1,8 @@
 //! Tests of whole requests, with a real embedded node.
 
+mod caching;
+mod listings;
+
 use std::io::Read as _;
 
 use bytes::Bytes;
@@ -124,7 +127,11 @@ impl Fixture {
 
     /// Adds a file in chunks of 1,000 bytes.
     async fn file(&self, content: &[u8]) -> Node {
-        let mut file = FileBuilder::new(format(), Layout::Balanced, Attributes::default());
+        self.file_with(content, Attributes::default()).await
+    }
+
+    async fn file_with(&self, content: &[u8], attributes: Attributes) -> Node {
+        let mut file = FileBuilder::new(format(), Layout::Balanced, attributes);
         let mut blocks = Vec::new();
         for chunk in content.chunks(1000) {
             file.push(Bytes::copy_from_slice(chunk), &mut blocks);
@@ -157,6 +164,24 @@ impl Fixture {
 
     async fn get(&self, url: &str, headers: &[(&str, &str)]) -> Answer {
         self.send("GET", url, headers).await
+    }
+
+    /// Serves a folder as the site `site.localhost`.
+    fn publish(&self, folder: &Node) {
+        let content = Own { cid: folder.cid, ttl: std::time::Duration::from_secs(60), is_site: true };
+        self.gateway.set_sites([Site { label: "site".to_owned(), names: Vec::new(), content }]);
+    }
+
+    /// Requests `top` as the port of the API serves it, at `/top`.
+    async fn download(&self, top: &Node, headers: &[(&str, &str)]) -> Answer {
+        let mut request = Request::get("/top");
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let blocks = self.gateway.0.node.blocks(top.cid, Search::OwnDisk, ReaderMemory::default());
+        let download = Download { blocks, top: top.cid, name: "top", url: "/top", query: "", path: Vec::new() };
+        let (head, body) = download.answer(&request.body(()).unwrap().into_parts().0).await.into_parts();
+        Answer { status: head.status, headers: head.headers, body: body.collect().await.unwrap().to_bytes() }
     }
 }
 

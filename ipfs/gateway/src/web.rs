@@ -1,37 +1,25 @@
 //! Responses for browsers: files, websites, directory pages, and documents in JSON or CBOR.
 
 use std::fmt::Display;
-use std::time::Duration;
 
-use bstr::{BString, ByteSlice as _};
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use bstr::BString;
 use http::StatusCode;
 use ipfs_site::pages::{INDEX, choose, segments};
 use ipfs_site::redirects::{self, Action, Dialect, Matching, Redirects};
 use ipfs_site::{RuleFileError, read_rule_file};
-use ipfs_unixfs::content::{ReadError, Resolved, list, load, read_block, resolve};
+use ipfs_unixfs::content::{ReadError, Resolved, load, read_block, resolve};
 use ipfs_unixfs::path::decode_value;
 use ipfs_unixfs::{EntityKind, codec};
 use pinfold_base::Cid;
-use tokio::time::timeout;
 
 use super::call::{Call, Hosting, add_slash, header, redirect, roots};
 use super::escape::{Disposition, content_disposition};
 use super::file::{self, File};
 use super::format::Format;
-use super::pages::{Entry, EntryKind, Listing, document_page, listing_page};
+use super::pages::{document_page, listing_page};
 use super::reply::{Failure, Reply};
 use super::trustless::part_of;
-use super::{Shared, etag};
-
-/// Maximum number of entries on a directory page.
-const MAX_ENTRIES: usize = 10_000;
-/// Maximum total length of the paths on a directory page. Without this limit, long names could fill the memory.
-const MAX_PATHS_BYTES: usize = 4 * 1024 * 1024;
-/// Maximum number of entries that are loaded to find out whether they are folders.
-const MAX_PROBED_ENTRIES: usize = 100;
-const PARALLEL_PROBES: usize = 8;
-const PROBE_DEADLINE: Duration = Duration::from_secs(1);
+use super::{Shared, etag, listing};
 
 pub async fn answer(shared: &Shared, call: &Call<'_>) -> Result<Reply, Failure> {
     match call.find(&call.resource.segments).await {
@@ -73,10 +61,12 @@ async fn serve(shared: &Shared, call: &Call<'_>, resolved: Resolved, status: Sta
     }
 
     let reply = call.cached(Reply::new(status).with("etag", &tags[0]).with("x-ipfs-roots", &roots(&resolved)));
-    match load(&call.blocks, &resolved.cid).await?.kind {
+    let entity = load(&call.blocks, &resolved.cid).await?;
+    match entity.kind {
         EntityKind::File(node) => {
             let name = call.name_for_type().or_else(|| call.resource.segments.last().map(BString::to_string));
-            file::send(Some(&shared.compressor), call, reply, File { cid: resolved.cid, node, name }).await
+            let file = File { cid: resolved.cid, node, mtime: entity.attributes.mtime, name };
+            file::send(Some(&shared.compressor), call, reply, file).await
         }
         kind @ (EntityKind::Directory(_) | EntityKind::Shard(_)) => {
             directory(shared, call, reply, resolved, kind).await
@@ -135,15 +125,11 @@ async fn directory(
         return add_slash(call);
     }
     if let Some(index) = find_index(shared, call, &call.resource.segments, resolved.cid).await? {
-        return match load(&call.blocks, &index).await?.kind {
+        let entity = load(&call.blocks, &index).await?;
+        return match entity.kind {
             EntityKind::File(node) => {
-                file::send(
-                    Some(&shared.compressor),
-                    call,
-                    reply,
-                    File { cid: index, node, name: Some(INDEX.to_owned()) },
-                )
-                .await
+                let file = File { cid: index, node, mtime: entity.attributes.mtime, name: Some(INDEX.to_owned()) };
+                file::send(Some(&shared.compressor), call, reply, file).await
             }
             EntityKind::Directory(_) | EntityKind::Shard(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => {
                 Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, "index.html is not a file"))
@@ -154,59 +140,13 @@ async fn directory(
 }
 
 async fn directory_page(call: &Call<'_>, resolved: &Resolved, kind: EntityKind) -> Result<Reply, Failure> {
-    let page = listing_page(&call.resource, &read_listing(call, resolved.cid, kind, call.resource.url().len()).await?);
-    let reply = Reply::html(StatusCode::OK, call.hold(page)).with("etag", &etag::directory_page(&resolved.cid));
-    Ok(call.cached_page(reply.with("x-ipfs-roots", &roots(resolved))))
-}
-
-/// `folder_bytes` is the length of what the link to each entry has besides its name.
-pub async fn read_listing(
-    call: &Call<'_>,
-    cid: Cid,
-    kind: EntityKind,
-    folder_bytes: usize,
-) -> Result<Listing, Failure> {
-    let mut entries = Vec::new();
-    let mut paths_bytes = 0;
-    let mut is_cut = false;
-    let mut links = list(call.blocks.clone(), kind).boxed();
-    while let Some(link) = links.try_next().await? {
-        paths_bytes += folder_bytes + link.name.len();
-        if entries.len() == MAX_ENTRIES || paths_bytes > MAX_PATHS_BYTES {
-            is_cut = true;
-            break;
-        }
-        let name = BString::from(link.name.as_ref());
-        entries.push(Entry {
-            kind: EntryKind::by_name(&name.to_str_lossy()),
-            name,
-            cid: link.cid,
-            bytes: link.dag_bytes,
-        });
+    let listing = listing::read(call, resolved.cid, kind, call.resource.url().len()).await?;
+    let page = call.hold(listing_page(&call.resource, &listing));
+    let reply = Reply::html(StatusCode::OK, page).with("x-ipfs-roots", &roots(resolved));
+    if listing.is_provisional {
+        return Ok(reply.with("cache-control", "no-store"));
     }
-    entries.sort_by(|one, other| one.name.cmp(&other.name));
-    find_folders(call, &mut entries).await;
-
-    Ok(Listing { cid, entries, is_cut })
-}
-
-/// Loads entries whose names do not reveal their kind, to find out which of them are folders.
-async fn find_folders(call: &Call<'_>, entries: &mut [Entry]) {
-    let is_unclear = |entry: &Entry| entry.kind == EntryKind::Unknown && entry.cid.codec() == codec::DAG_PB;
-    let unclear = entries.iter().enumerate().filter(|(_, entry)| is_unclear(entry)).map(|(at, entry)| (at, entry.cid));
-    let unclear: Vec<(usize, Cid)> = unclear.take(MAX_PROBED_ENTRIES).collect();
-    let mut loaded = stream::iter(unclear)
-        .map(|(at, cid)| async move { (at, load(&call.blocks, &cid).await) })
-        .buffer_unordered(PARALLEL_PROBES);
-    let probing = async {
-        while let Some((at, found)) = loaded.next().await {
-            if let Ok(EntityKind::Directory(_) | EntityKind::Shard(_)) = found.map(|entity| entity.kind) {
-                entries[at].kind = EntryKind::Folder;
-            }
-        }
-    };
-    // If an entry is not loaded in time, the page shows the icon of a file.
-    let _ = timeout(PROBE_DEADLINE, probing).await;
+    Ok(call.cached_page(reply.with("etag", &etag::directory_page(&resolved.cid))))
 }
 
 /// Sends a dag-json, dag-cbor, json or cbor block, or a page that shows it.
@@ -304,12 +244,12 @@ async fn serve_rewritten(shared: &Shared, call: &Call<'_>, path: &str, status: S
     shared.denylist.check_cids(&resolved.roots)?;
 
     let mut cid = resolved.cid;
-    let mut kind = load(&call.blocks, &resolved.cid).await?.kind;
-    if let EntityKind::Directory(_) | EntityKind::Shard(_) = kind
+    let mut entity = load(&call.blocks, &resolved.cid).await?;
+    if let EntityKind::Directory(_) | EntityKind::Shard(_) = entity.kind
         && let Some(index) = find_index(shared, call, &segments, cid).await?
     {
         cid = index;
-        kind = load(&call.blocks, &index).await?.kind;
+        entity = load(&call.blocks, &index).await?;
         segments.push(INDEX.into());
     }
 
@@ -319,11 +259,12 @@ async fn serve_rewritten(shared: &Shared, call: &Call<'_>, path: &str, status: S
     {
         return Ok(reply);
     }
-    let EntityKind::File(node) = kind else {
+    let EntityKind::File(node) = entity.kind else {
         let message = format!("a rule in _redirects names {path}, which is neither a file nor a folder with {INDEX}");
         return Err(Failure::new(StatusCode::NOT_FOUND, message));
     };
     let reply = Reply::new(status).with("etag", &tag).with("x-ipfs-roots", &roots(&resolved));
     let name = segments.last().map(BString::to_string);
-    file::send(Some(&shared.compressor), call, call.cached(reply), File { cid, node, name }).await
+    let file = File { cid, node, mtime: entity.attributes.mtime, name };
+    file::send(Some(&shared.compressor), call, call.cached(reply), file).await
 }

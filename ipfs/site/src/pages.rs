@@ -3,7 +3,7 @@
 
 use bstr::{BString, ByteSlice as _};
 use ipfs_unixfs::content::{BlockSource, MAX_SEGMENTS, ReadError, load, resolve};
-use ipfs_unixfs::{EntityKind, FileNode};
+use ipfs_unixfs::{Attributes, Entity, EntityKind, FileNode};
 use pinfold_base::Cid;
 
 use crate::redirects::{Action, Matches};
@@ -25,6 +25,7 @@ pub struct Entry {
     pub roots: Vec<Cid>,
     pub cid: Cid,
     pub kind: EntityKind,
+    pub attributes: Attributes,
 }
 
 /// Why a path leads nowhere.
@@ -58,7 +59,7 @@ pub async fn follow<S: BlockSource>(
     let mut links = 0;
     loop {
         let cid = roots.last().copied().unwrap_or(root);
-        let kind = load(source, &cid).await?.kind;
+        let Entity { kind, attributes } = load(source, &cid).await?;
         if let EntityKind::Symlink { target } = &kind {
             links += 1;
             if links > MAX_LINKS || target.len() > MAX_TARGET_BYTES {
@@ -74,7 +75,7 @@ pub async fn follow<S: BlockSource>(
             return Ok(Err(DeadEnd::Missing));
         }
 
-        let Some(name) = remaining.pop() else { return Ok(Ok(Entry { path, roots, cid, kind })) };
+        let Some(name) = remaining.pop() else { return Ok(Ok(Entry { path, roots, cid, kind, attributes })) };
         match name.as_slice() {
             b"" | b"." => {}
             b".." if path.is_empty() => return Ok(Err(DeadEnd::Outside)),

@@ -96,7 +96,7 @@ async fn every_name_has_its_ttl_and_compressed_text() {
         let reply = get(host, &path, none).await;
         assert_eq!(
             (reply.header("cache-control"), reply.header("vary")),
-            (vec!["public, max-age=60"], vec!["Accept-Encoding, X-Forwarded-Host, X-Forwarded-Proto"])
+            (vec!["public, max-age=60"], vec!["Accept-Encoding, Accept, X-Forwarded-Host, X-Forwarded-Proto"])
         );
         let mut text = String::new();
         flate2::read::GzDecoder::new(reply.body.as_slice()).read_to_string(&mut text).unwrap();

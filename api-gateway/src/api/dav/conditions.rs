@@ -61,7 +61,8 @@ impl Call<'_> {
     pub(super) fn conditions(&self, resource: &Resource) -> Result<Vec<Change>> {
         let (required, excluded) = (self.list_header("if-match"), self.list_header("if-none-match"));
         let (required, excluded) = (required.as_deref(), excluded.as_deref());
-        let latest = self.header("if-unmodified-since").filter(|_| required.is_none()).and_then(dates::parse);
+        let latest =
+            self.header("if-unmodified-since").filter(|_| required.is_none()).and_then(ipfs_gateway::http_date::parse);
         let (path, cid) = (self.place.path.clone(), cid_of(resource));
         let modified_at = resource.found.as_ref().map(|found| dates::modified_at(&resource.folder.name, found));
         let has_tags = self.check_lists(&[(&self.place, cid)])?;

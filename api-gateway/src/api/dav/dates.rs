@@ -1,27 +1,8 @@
-//! The dates of HTTP. Unlike other libraries, `time` also has those before 1970, which scanned photos may have.
+//! The times of names and their entries, in Unix seconds.
 
 use pinfold_proto::types::Name;
-use time::format_description::FormatItem;
-use time::macros::{datetime, format_description};
-use time::{OffsetDateTime, PrimitiveDateTime};
 
 use crate::operations::Found;
-
-const FORMAT: &[FormatItem<'_>] =
-    format_description!("[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT");
-const FIRST_SECOND: i64 = datetime!(0001-01-01 00:00:00 UTC).unix_timestamp();
-const LAST_SECOND: i64 = datetime!(9999-12-31 23:59:59 UTC).unix_timestamp();
-
-pub fn http_date(seconds: i64) -> String {
-    let date = OffsetDateTime::from_unix_timestamp(seconds.clamp(FIRST_SECOND, LAST_SECOND));
-    date.ok().and_then(|date| date.format(FORMAT).ok()).unwrap_or_default()
-}
-
-/// Returns Unix seconds. Only `httpdate` knows the two obsolete formats, which servers must accept.
-pub fn parse(text: &str) -> Option<i64> {
-    let date = PrimitiveDateTime::parse(text, FORMAT).ok().map(PrimitiveDateTime::assume_utc);
-    date.or_else(|| httpdate::parse_http_date(text).ok().map(OffsetDateTime::from)).map(OffsetDateTime::unix_timestamp)
-}
 
 pub fn changed_at(name: &Name) -> i64 {
     name.versions.first().and_then(|version| version.time).unwrap_or_default().seconds

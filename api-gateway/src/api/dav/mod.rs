@@ -21,7 +21,7 @@ use futures::StreamExt as _;
 use http::header::{ALLOW, EXPECT, LAST_MODIFIED};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Request, StatusCode};
-use ipfs_gateway::Download;
+use ipfs_gateway::{Download, http_date};
 use pinfold_common::time::Timestamp;
 use pinfold_http::Cors;
 use pinfold_proto::Permission;
@@ -175,7 +175,7 @@ impl Call<'_> {
         let mut answer = download.answer(self.head).await;
         // Browsers add a password by themselves, so a foreign page could embed a picture.
         answer.headers_mut().insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
-        if let Ok(time) = HeaderValue::from_str(&dates::http_date(dates::modified_at(&resource.folder.name, found))) {
+        if let Ok(time) = HeaderValue::from_str(&http_date::format(dates::modified_at(&resource.folder.name, found))) {
             answer.headers_mut().insert(LAST_MODIFIED, time);
         }
         Ok(answer)

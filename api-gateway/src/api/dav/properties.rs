@@ -5,13 +5,14 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::StatusCode;
+use ipfs_gateway::http_date;
 use pinfold_base::streamed::streamed;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::Name;
 
 use super::Call;
 use super::conditions::etag;
-use super::dates::{changed_at, http_date, modified_at};
+use super::dates::{changed_at, modified_at};
 use super::locks::SUPPORTED_LOCKS;
 use super::place::Place;
 use super::respond::{self, Answer, Failure, Result, XML_START};
@@ -44,12 +45,17 @@ struct Properties {
 impl Properties {
     fn of(place: Place, name: &Name, found: &Found) -> Properties {
         let size_bytes = (!found.is_folder()).then(|| found.size_bytes());
-        Properties { place, size_bytes, modified: http_date(modified_at(name, found)), etag: Some(etag(&found.cid)) }
+        Properties {
+            place,
+            size_bytes,
+            modified: http_date::format(modified_at(name, found)),
+            etag: Some(etag(&found.cid)),
+        }
     }
 
     fn of_name(name: &Name) -> Properties {
         let place = Place { name: name.name.clone(), path: Vec::new() };
-        Properties { place, size_bytes: None, modified: http_date(changed_at(name)), etag: None }
+        Properties { place, size_bytes: None, modified: http_date::format(changed_at(name)), etag: None }
     }
 
     /// Pairs of name and XML.
@@ -130,7 +136,8 @@ impl Call<'_> {
 
     async fn names(&self) -> Result<(Properties, Entries)> {
         let names = self.operations.names(&self.user).await?;
-        let modified = http_date(names.iter().map(changed_at).max().unwrap_or_else(|| Timestamp::now().seconds));
+        let modified =
+            http_date::format(names.iter().map(changed_at).max().unwrap_or_else(|| Timestamp::now().seconds));
         let own = Properties { place: Place::default(), size_bytes: None, modified, etag: None };
         Ok((own, stream::iter(names).map(|name| Ok(Properties::of_name(&name))).boxed()))
     }

@@ -34,8 +34,9 @@ pub fn shared_folder_page(top: &str, url: &str, path: &[BString], query: &str, l
          </thead>\n<tbody>",
         html(&title)
     );
-    for Entry { name, kind, bytes, .. } in &listing.entries {
-        let link = format!("{folder}/{}{suffix}", html(&url_path(name)));
+    for entry in &listing.entries {
+        let Entry { name, kind, bytes, .. } = entry;
+        let link = format!("{folder}/{}{suffix}", entry.link());
         let _ = writeln!(
             body,
             "<tr><td class=\"icon\">{}</td><td><a href=\"{link}\">{}</a></td><td class=\"size\">{}</td></tr>",

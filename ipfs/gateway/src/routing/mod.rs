@@ -63,7 +63,7 @@ pub async fn answer(shared: &Shared, request: &RoutingRequest<'_>) -> Result<Rep
     } else {
         (JSON, json!({name: records}).to_string())
     };
-    let reply = Reply::new(StatusCode::OK).with("content-type", media_type).with("vary", "Accept");
+    let reply = Reply::new(StatusCode::OK).with("content-type", media_type);
     Ok(reply.with("cache-control", LIFETIME).body(body.into()))
 }
 
