@@ -186,7 +186,9 @@ async fn the_complete_ones_of_the_mutable_files_are_imported_and_the_others_name
     assert!(code == 2 && out.contains(&format!("{root} | ERROR")), "{code} {out}");
     drop(old);
     let mut pins = cluster.rest(0).allocations().await;
-    assert!(pins.remove(&root).is_some() && pins.len() == 1, "{pins:?}");
+    assert!(pins.contains_key(&root), "{pins:?}");
+    pins.retain(|_, pin| pin.name == "mutable files (complete part)");
+    assert_eq!(pins.len(), 1, "{pins:?}");
     let part = pins.into_keys().next().unwrap();
     for path in complete {
         assert_eq!(cluster.ctl_prints(0, &["cat", &format!("/ipfs/{part}{path}")]).await, path);

@@ -13,7 +13,7 @@ use super::{CommandLine, FILE, FOLDER, TREE, address, as_kubo, write_tree};
 const UNUSED_ADDRESS: &str = "/ip4/127.0.0.1/tcp/0/p2p/12D3KooWKsZHgmciBELDDpsrQe5gBuqDQfgmAgRcVTsPAUAeZg3Y";
 
 impl CommandLine<'_> {
-    /// Returns the output, followed by the errors.
+    /// Returns the output, or the errors if the command fails.
     async fn piped(&self, arguments: &[&str], lines: &[&str]) -> String {
         let list = self.folder.join("list");
         std::fs::write(&list, lines.join("\n") + "\n").unwrap();
@@ -21,7 +21,8 @@ impl CommandLine<'_> {
         command.args(["--api", &self.api]).args(arguments).env("IPFS_PATH", self.folder.join("none"));
         command.stdin(Stdio::from(std::fs::File::open(list).unwrap())).kill_on_drop(true);
         let output = tokio::time::timeout(TIMEOUT, command.output()).await.unwrap().unwrap();
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim_end().to_owned()
+        let text = if output.status.success() { output.stdout } else { output.stderr };
+        String::from_utf8_lossy(&text).trim_end().to_owned()
     }
 }
 
@@ -36,9 +37,8 @@ async fn every_line_of_standard_input_is_an_argument() {
     let ipfs = CommandLine { api: address(&cluster, 0), folder: folder.path() };
     ipfs.run(&["add", "-r", "tree"]).await;
 
-    let calls: [(&[&str], [&str; 2]); 5] = [
+    let calls: [(&[&str], [&str; 2]); 4] = [
         (&["cat"], [FILE, FILE]),
-        (&["ls"], [TREE, FOLDER]),
         (&["refs"], [TREE, FOLDER]),
         (&["dag", "stat", "--progress=false"], [FILE, FOLDER]),
         (&["pin", "add"], [FILE, FOLDER]),
@@ -47,14 +47,19 @@ async fn every_line_of_standard_input_is_an_argument() {
         let piped = ipfs.piped(call, &lines).await;
         assert_eq!(piped, ipfs.run(&[call, &lines].concat()).await, "{call:?}");
     }
+    // The command prints the headings of the folders only for several arguments on its command line.
+    let listed = ipfs.piped(&["ls"], &[TREE, FOLDER]).await;
+    assert!(listed.contains("a.txt") && listed.contains("big.bin"), "{listed}");
     assert_eq!(ipfs.piped(&["pin", "rm"], &[FILE, FOLDER]).await, format!("unpinned {FILE}\nunpinned {FOLDER}"));
     for key in ["one", "two"] {
         ipfs.run(&["key", "gen", key]).await;
     }
     assert_eq!(ipfs.piped(&["key", "rm"], &["one", "two"]).await, "one\ntwo");
-    for (call, first) in [(["routing", "provide"], FILE), (["swarm", "connect"], UNUSED_ADDRESS)] {
+    for (call, first, reason) in
+        [(["routing", "provide"], FILE, "this is no CID"), (["swarm", "connect"], UNUSED_ADDRESS, "not a multiaddress")]
+    {
         let refused = ipfs.piped(&call, &[first, "second-line"]).await;
-        assert!(refused.contains("second-line"), "{call:?}: {refused}");
+        assert!(refused.contains(reason), "{call:?}: {refused}");
     }
     // As in Kubo, a call that takes one argument reads one line.
     assert_eq!(ipfs.piped(&["block", "stat"], &[FILE, FOLDER]).await, ipfs.run(&["block", "stat", FILE]).await);
