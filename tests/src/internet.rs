@@ -127,6 +127,7 @@ impl Internet {
             let output = command.env(INSIDE, "1").env("SSL_CERT_FILE", AUTHORITY).output().expect("unshare starts");
             let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
             assert!(output.status.success() && out.contains("1 passed"), "{out}\n{errors}");
+            eprint!("{errors}");
         }
         None
     }

@@ -251,9 +251,16 @@ impl Inner {
                 // Nodes ask this on each new connection.
                 IDENTIFY => {
                     identify::introduce(&self.swarm, &connection, &Network::PROTOCOLS, stream).await?;
-                    self.bitswap.greet(connection.peer).await
+                    if self.bitswap.readers.contains(&connection.peer) {
+                        self.bitswap.greet(connection.peer).await?;
+                    }
+                    Ok(())
                 }
-                STOP => self.swarm.accept_relayed(&connection, stream, self.config.trust_in_strangers).await,
+                STOP => {
+                    let visitor =
+                        self.swarm.accept_relayed(&connection, stream, self.config.trust_in_strangers).await?;
+                    self.bitswap.greet(visitor).await
+                }
                 DCUTR => {
                     self.check_port_if_due();
                     self.swarm.answer_punch(&connection, stream, self.config.trust_in_strangers).await

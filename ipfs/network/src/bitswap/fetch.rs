@@ -158,7 +158,8 @@ impl Inner {
         let holders = dag.holders.lock().clone();
         let permits = FuturesUnordered::new();
         for Holder { peer, .. } in holders {
-            if tried.contains(&peer) || self.bitswap.swarm.connection(&peer).is_none() {
+            let is_connected = self.bitswap.swarm.connection(&peer).is_some_and(|best| best.may_carry_blocks());
+            if tried.contains(&peer) || !is_connected {
                 continue;
             }
             let link = self.bitswap.link(peer);
@@ -324,12 +325,12 @@ impl Inner {
 
     /// Whoever provides the root usually has the whole DAG, so the block itself is looked up only afterwards.
     async fn search(&self, dag: &Dag, want: Want) -> Report {
-        let of_root = self.root_search(dag, want.root).await;
-        if want.cid == want.root {
-            return of_root;
+        let mut report = self.root_search(dag, want.root).await;
+        if want.cid != want.root {
+            let of_block = self.search.connect(want.cid, &[]).await;
+            report.texts.push(format!("for this block {}", of_block.texts.join(", ")));
+            report.reached.extend(of_block.reached);
         }
-        let mut report = self.search.connect(want.cid, &[]).await;
-        report.reached.extend(of_root.reached);
         report
     }
 

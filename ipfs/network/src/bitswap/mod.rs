@@ -83,14 +83,13 @@ impl Bitswap {
         self.inbox.receive(&self.link(connection.peer), connection, stream).await
     }
 
-    /// Tells a [former reader](Readers) that this node has the empty block.
+    /// Tells a node that this one has the empty block. Once Kubo has failed to send its wants to a node, it sends none until
+    /// that node has sent a message. That concerns [former readers](Readers), and nodes that have come through a relay.
     pub async fn greet(self: &Arc<Self>, peer: PeerId) -> io::Result<()> {
-        if self.readers.contains(&peer) {
-            let empty = Cid::new_v1(codec::RAW, Multihash::default());
-            let mut outbox = Outbox::new(self.swarm.clone(), peer, self.link(peer).leaving.clone());
-            outbox.send(Message { presences: vec![(empty, true)], ..Message::default() }).await?;
-            outbox.close().await;
-        }
+        let empty = Cid::new_v1(codec::RAW, Multihash::default());
+        let mut outbox = Outbox::new(self.swarm.clone(), peer, self.link(peer).leaving.clone());
+        outbox.send(Message { presences: vec![(empty, true)], ..Message::default() }).await?;
+        outbox.close().await;
         Ok(())
     }
 

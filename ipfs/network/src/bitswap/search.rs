@@ -125,6 +125,7 @@ impl Search {
     /// The connections to nodes that are worth asking for a block. Public servers of the DHT are not.
     pub(super) fn sources(&self) -> Vec<Arc<Connection>> {
         let mut connections = self.swarm.connections();
+        connections.retain(|connection| connection.may_carry_blocks());
         connections.retain(|connection| {
             self.is_private_swarm || connection.is_source() || !ip_of(&connection.address).is_some_and(is_public)
         });
@@ -258,7 +259,11 @@ impl Search {
         {
             relayed.close_unless_held();
         }
-        self.swarm.connect(contact).await.inspect(|connection| connection.mark_as_source()).is_some()
+        let Some(connection) = self.swarm.connect(contact).await else { return false };
+        if !connection.is_relayed() {
+            connection.mark_as_source();
+        }
+        true
     }
 
     /// Like [`Search::dial`], but if that fails, the DHT may know a newer address.
@@ -295,9 +300,14 @@ impl Search {
 
     /// Waits until a node that was reached through a relay is connected directly.
     async fn direct_connection(&self, peer: &PeerId) -> Outcome {
-        match self.swarm.connection(peer) {
-            Some(relayed) if relayed.is_relayed() && !self.swarm.becomes_direct(&relayed).await => Outcome::BehindNat,
-            Some(_) | None => Outcome::Reached,
+        let Some(relayed) = self.swarm.connection(peer).filter(|connection| connection.is_relayed()) else {
+            return Outcome::Reached;
+        };
+        if self.swarm.becomes_direct(&relayed).await {
+            return Outcome::Reached;
         }
+        // Some nodes send small blocks through the relay.
+        relayed.mark_as_source();
+        Outcome::BehindNat
     }
 }

@@ -101,6 +101,7 @@ impl Connection {
     ) -> (Arc<Connection>, impl Future<Output = ()>) {
         let (openings, requests) = mpsc::channel(1);
         slot.touch();
+        let is_source = is_incoming && !is_relayed(&address);
         let connection = Arc::new(Connection {
             peer,
             address,
@@ -110,7 +111,7 @@ impl Connection {
             punch_rounds: watch::Sender::new(0),
             slot,
             silence,
-            is_source: AtomicBool::new(is_incoming),
+            is_source: AtomicBool::new(is_source),
             openings,
         });
         let driven = connection.clone();
@@ -135,7 +136,13 @@ impl Connection {
     }
 
     pub fn is_relayed(&self) -> bool {
-        self.address.iter().any(|part| part == Protocol::P2pCircuit)
+        is_relayed(&self.address)
+    }
+
+    /// A relay ends a connection after a few blocks, and with it the chance of a hole punch. So such a connection is marked
+    /// as a source only when no direct one has followed.
+    pub fn may_carry_blocks(&self) -> bool {
+        !self.is_relayed() || self.is_source()
     }
 
     pub fn is_source(&self) -> bool {
@@ -226,6 +233,10 @@ impl Connection {
             }
         }
     }
+}
+
+fn is_relayed(address: &Multiaddr) -> bool {
+    address.iter().any(|part| part == Protocol::P2pCircuit)
 }
 
 /// Opens the streams that this node requests, and returns the next one that the other node opens. `waiting` keeps a

@@ -104,7 +104,7 @@ impl Swarm {
         relay: &Connection,
         mut stream: Stream,
         trust: Trust,
-    ) -> io::Result<()> {
+    ) -> io::Result<PeerId> {
         let address = address_through(relay);
         if !self.addresses.relayed().contains(&address) {
             return Err(invalid("this node has no reservation at the relay"));
@@ -132,6 +132,6 @@ impl Swarm {
             Ok(()) = self.begin_punch(&visitor, trust) => {}
             else => return Err(io::ErrorKind::HostUnreachable.into()),
         }
-        Ok(())
+        Ok(visitor.peer)
     }
 }
