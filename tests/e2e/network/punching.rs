@@ -14,7 +14,7 @@ use super::at_home::Home;
 use super::dht;
 
 /// Kubo believes its outside address when four nodes have reported it.
-const SERVERS: usize = 4;
+const SERVERS: usize = 5;
 
 /// More than a relay carries.
 const FILE_BYTES: usize = 600_000;
@@ -42,6 +42,10 @@ impl Node {
             settings.extend([("Swarm.RelayClient.Enabled", json!(true)), ("Swarm.EnableHolePunching", json!(true))]);
         }
         let kubo = KuboNode::start_program(program, Some(internet.laptop().with_firewall()), &settings, None).await;
+        // Kubo itself dials only as many bootstrap nodes as it needs.
+        for address in &addresses {
+            kubo.run(&["swarm", "connect", address]).await;
+        }
         eventually("Kubo's outside address", || async { kubo.run(&["id"]).await.contains("/libp2p/dcutr") }).await;
         Node::Kubo(kubo)
     }

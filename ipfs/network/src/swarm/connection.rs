@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use multiaddr::{Multiaddr, Protocol};
 use multistream_select::{Negotiated, Version, dialer_select_proto, listener_select_proto};
+use parking_lot::Mutex;
 use pinfold_base::PeerId;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -63,6 +64,8 @@ pub struct Connection {
     pub(super) local_port: Option<u16>,
     /// This end of the connection, as the other node sees it.
     pub(super) outside: OnceCell<SocketAddr>,
+    /// The nodes to which holes have been punched from that port.
+    pub(super) punched_nodes: Mutex<Vec<PeerId>>,
     /// Number of rounds of a hole punch that the other node has begun.
     pub(super) punch_rounds: watch::Sender<u32>,
     pub(super) slot: Slot,
@@ -108,6 +111,7 @@ impl Connection {
             is_incoming,
             local_port,
             outside: OnceCell::new(),
+            punched_nodes: Mutex::default(),
             punch_rounds: watch::Sender::new(0),
             slot,
             silence,

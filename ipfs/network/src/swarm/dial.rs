@@ -128,7 +128,12 @@ impl Swarm {
         self.establish(peer, way, pipe, slot, Some(hold)).await
     }
 
-    async fn dial_directly(self: &Arc<Self>, peer: PeerId, route: Route, trust: Trust) -> Option<Arc<Connection>> {
+    pub(super) async fn dial_directly(
+        self: &Arc<Self>,
+        peer: PeerId,
+        route: Route,
+        trust: Trust,
+    ) -> Option<Arc<Connection>> {
         let sockets = self.resolver.sockets(route, peer, trust).await;
         let attempts = sockets.into_iter().map(|(socket, transport)| self.dial_socket(peer, socket, transport).boxed());
         first(attempts.collect()).await

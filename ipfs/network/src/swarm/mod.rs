@@ -9,6 +9,7 @@ mod listen;
 mod outside;
 mod own;
 pub mod punch;
+mod punch_port;
 pub mod reach;
 pub mod relay;
 mod resolve;

@@ -1,9 +1,6 @@
 //! Hole punching (DCUtR, <https://github.com/libp2p/specs/blob/master/relay/DCUtR.md>). Two nodes that are connected
 //! through a relay tell each other their outside addresses, and dial them at the same time, so that each NAT or firewall
 //! takes the other node's dial for an answer. The node that was called through the relay begins.
-//!
-//! This node dials from the port of a connection that it already has, because the other end of that connection can say
-//! how the port looks from outside.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::AsyncWriteExt as _;
-use futures::future::{FutureExt as _, join_all, select_ok};
+use futures::future::{FutureExt as _, select_ok};
 use multiaddr::Multiaddr;
 use pinfold_base::PeerId;
 use tokio::time::{Instant, sleep, timeout};
@@ -20,8 +17,9 @@ use super::address::{Target, tcp_address};
 use super::connection::Way;
 use super::handshake::Role;
 use super::listen::HANDSHAKE_DEADLINE;
+use super::punch_port::Port;
 use super::socket::{Socket, bind_to_dial};
-use super::{Connection, Hold, Route, Stream, Swarm, Transport, Trust, identify, ip_of};
+use super::{Connection, Route, Stream, Swarm, Transport, Trust};
 use crate::wire::{self, invalid, within};
 
 pub const DCUTR: &str = "/libp2p/dcutr";
@@ -90,14 +88,6 @@ async fn read(stream: &mut Stream, kind: i32) -> io::Result<Message> {
     Ok(message)
 }
 
-/// A port from which this node can punch.
-struct Port {
-    local: u16,
-    outside: SocketAddr,
-    /// A NAT keeps the port's mapping for as long as its connection is open.
-    _hold: Hold,
-}
-
 /// What the two nodes have agreed on.
 struct Round {
     sockets: Vec<SocketAddr>,
@@ -114,9 +104,9 @@ impl Round {
 impl Swarm {
     /// Punches a hole to a node that has come through a relay.
     pub(super) async fn begin_punch(self: &Arc<Self>, relayed: &Connection, trust: Trust) -> io::Result<()> {
-        let ports = self.ports(relayed, trust).await?;
         let mut outcome = Err(io::ErrorKind::HostUnreachable.into());
         for _ in 0..MAX_ROUNDS {
+            let ports = self.ports(relayed, trust).await?;
             let mut stream = relayed.open(&[DCUTR]).await?;
             let exchange = within(EXCHANGE_DEADLINE, async {
                 let started = Instant::now();
@@ -162,7 +152,7 @@ impl Swarm {
             let round = exchange.await?;
             self.punch(relayed.peer, &ports, &round.sockets, round.patience()).await
         };
-        // The next round needs the same ports.
+        // If the other node begins the next round, it has given up this one.
         tokio::select! {
             outcome = answering => outcome,
             _ = later_rounds.changed() => Ok(()),
@@ -183,25 +173,8 @@ impl Swarm {
         is_direct()
     }
 
-    /// Finds a port for IPv4 and one for IPv6. The connection to the relay is preferred, because it is already open for as
-    /// long as the punch takes.
-    async fn ports(&self, relayed: &Connection, trust: Trust) -> io::Result<Vec<Port>> {
-        let relay = Route::of(&relayed.address).and_then(|route| route.relay);
-        let mut witnesses: Vec<Arc<Connection>> = self.connections.lock().values().flatten().cloned().collect();
-        witnesses.retain(|witness| {
-            witness.local_port.is_some()
-                && !witness.is_closed()
-                && ip_of(&witness.address).is_some_and(|ip| trust.permits(ip))
-        });
-        witnesses.sort_by_key(|witness| Some(witness.peer) != relay);
-        let questions = [false, true].map(async |is_ipv6| {
-            let has_family =
-                |witness: &&Arc<Connection>| ip_of(&witness.address).is_some_and(|ip| ip.is_ipv6() == is_ipv6);
-            let witness = witnesses.iter().find(has_family)?;
-            let outside = identify::outside_socket(witness).await.filter(|socket| trust.permits(socket.ip()))?;
-            Some(Port { local: witness.local_port?, outside, _hold: witness.hold() })
-        });
-        let ports: Vec<Port> = join_all(questions).await.into_iter().flatten().collect();
+    async fn ports(self: &Arc<Self>, relayed: &Connection, trust: Trust) -> io::Result<Vec<Port>> {
+        let ports = self.punch_ports(relayed, trust).await;
         if ports.is_empty() {
             return Err(io::Error::other("no other node has said how this one looks from outside"));
         }
