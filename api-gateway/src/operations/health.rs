@@ -98,6 +98,7 @@ impl Operations {
         if !request.cid.is_empty() && self.is_secret(&cid_from_bytes(&request.cid)?).await? {
             return Err(Error::rejected("this CID is private, so no other node is asked for it"));
         }
+        audit::started(user, "try the IPFS network", &audit::WHOLE);
         call("try the IPFS network", READ_DEADLINE, self.cluster.node().try_network(request)).await
     }
 

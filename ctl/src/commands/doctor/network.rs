@@ -22,7 +22,8 @@ pub async fn run(global: &Global, cid: Option<&str>) -> Outcome {
     let mut incoming = global.connect().await?.cluster().try_network(request).await?.into_inner();
     let is_text = global.encoding() == Encoding::Text;
     if is_text {
-        output::print(&format!("Trial of the IPFS network, {}\n\n", Timestamp::now()))?;
+        let now = Timestamp { nanos: 0, ..Timestamp::now() };
+        output::print(&format!("Trial of the IPFS network, {now}\n\n"))?;
     }
 
     let silent = |_| Failure::local("trying the network", format!("the peer has sent nothing for {STEP_DEADLINE:?}"));

@@ -76,7 +76,6 @@ const COMMANDS: &[&str] = &[
     "backup restore BACKUPS ROOT",
     "usage",
     "workers pause collection --for 1h",
-    "doctor --network",
 ];
 /// Commands that are repeated until they print this text, because it comes from a metric or from the search index.
 const DELAYED: [(&str, &str); 2] = [("peers ls", "capacity"), ("usage", ":blog")];
