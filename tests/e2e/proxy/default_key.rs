@@ -1,6 +1,7 @@
 //! The key `self`, and what `name/publish` takes as a path.
 
-use pinfold_test_http::Request;
+use pinfold_common::model::names::key;
+use pinfold_test_http::{Part, Request};
 use pinfold_tests::content;
 use serde_json::{Value, json};
 
@@ -92,4 +93,26 @@ async fn publishing_content_that_cannot_be_found_changes_nothing() {
 
     assert_eq!(cluster.rest(0).get("/names").await.json(), json!({"names": []}));
     assert!(cluster.rest(0).allocations().await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listed_default_key_can_be_generated_or_imported_until_it_has_published() {
+    let cluster = with_tenants().await;
+    for user in [ANN, BOB] {
+        let rpc = Rpc(&cluster, user);
+        let listed = rpc.default_key().await;
+        assert_eq!(rpc.ok("key/gen?arg=self").await.json()["Id"], listed);
+
+        let own = key::generate().unwrap();
+        let imported = rpc.send("key/import?arg=self", &[Part::file("key", &own)]).await;
+        assert_eq!(imported.status, 200, "{}", imported.text());
+        let id = imported.json()["Id"].clone();
+        assert_ne!(id, listed);
+        assert_eq!(rpc.ok("name/publish?arg=bafkqaaa").await.json()["Name"], id);
+
+        let other = key::generate().unwrap();
+        let refused = rpc.send("key/import?arg=self", &[Part::file("key", &other)]).await.text();
+        assert!(refused.contains("already exists"), "{refused}");
+        assert_eq!(rpc.default_key().await, id);
+    }
 }
