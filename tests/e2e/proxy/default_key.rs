@@ -116,3 +116,21 @@ async fn a_listed_default_key_can_be_generated_or_imported_until_it_has_publishe
         assert_eq!(rpc.default_key().await, id);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listing_the_keys_before_a_restore_does_not_cost_the_saved_default_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let target = folder.path().to_str().unwrap();
+    let old = start(Vec::new()).await;
+    let cid = Rpc(&old, ANN).add("", 1, 100).await.unwrap();
+    let id = Rpc(&old, ANN).text_of(&format!("name/publish?arg={cid}"), "Name").await;
+    old.ctl_prints(0, &["backup", "push", "--with-keys", target]).await;
+    let new = start(Vec::new()).await;
+    let rpc = Rpc(&new, ANN);
+    assert_ne!(rpc.default_key().await, id);
+
+    new.ctl_prints(0, &["backup", "restore", target]).await;
+
+    assert_eq!(rpc.default_key().await, id);
+    assert_eq!(rpc.text_of("name/resolve", "Path").await, format!("/ipfs/{cid}"));
+}

@@ -376,3 +376,17 @@ fn a_name_without_a_key_gets_its_own_from_a_backup() {
     let restored = world.change(Change::Restore(saved.clone())).unwrap();
     assert_eq!((restored.key, restored.pending.unwrap().cid), (saved.key, cid(2)));
 }
+
+#[test]
+fn only_an_unused_default_key_gives_way_to_a_backup() {
+    let create = |label: &str| Change::Configure(ConfigureName { name: label.to_owned(), ..ConfigureName::default() });
+    let publish =
+        |label: &str| Change::Publish(PublishName { name: label.to_owned(), cid: cid(1), ..PublishName::default() });
+    for (change, gives_way) in [(create("self"), true), (publish("self"), false), (create("blog"), false)] {
+        let mut world = World::default();
+        let existing = world.change(change).unwrap();
+        let saved = World::default().change(publish(&existing.name)).unwrap();
+        let restored = world.change(Change::Restore(saved.clone())).unwrap();
+        assert_eq!((restored.id, restored.revision), (if gives_way { saved.id } else { existing.id }, 1));
+    }
+}

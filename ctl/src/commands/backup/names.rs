@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use pinfold_common::Cid;
-use pinfold_common::model::names::pinned;
+use pinfold_common::model::names::{key, pinned};
 use pinfold_proto::api::{ListNamesRequest, NameRequest, RestoreRecordsRequest};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{Name, User};
@@ -15,7 +15,7 @@ const NAMES_PER_REQUEST: usize = 20;
 
 /// The names of a backup, compared with the cluster before any pin is restored.
 pub struct SavedNames {
-    /// Those that the cluster lacks, or has without the key that the backup has.
+    /// Those that the cluster lacks, or has without the key that the backup has, or only as an unused default key.
     absent: Vec<Name>,
     /// The versions that stay pinned without their names, each with the label of its name.
     strays: Vec<(String, Cid)>,
@@ -46,6 +46,10 @@ impl SavedNames {
             }
             // The list has only the current version of each name.
             let now = client.names().get(NameRequest { name: name.name.clone() }).await?.into_inner();
+            if gives_way_to(&now, name) {
+                names.absent.push(name.clone());
+                continue;
+            }
             if !now.has_key && !name.key.is_empty() && now.id == name.id {
                 names.absent.push(Name { released: Vec::new(), ..name.clone() });
             }
@@ -109,6 +113,14 @@ impl SavedNames {
             ));
         }
     }
+}
+
+/// Whether the leader replaces a name by the saved one. Listing the keys in Kubo's API creates such a name.
+fn gives_way_to(existing: &Name, saved: &Name) -> bool {
+    let has_content = !existing.versions.is_empty() || pinned(existing).next().is_some();
+    let has_purpose = !existing.domains.is_empty() || existing.sharing.is_some() || existing.following.is_some();
+    let is_unused = !has_content && !has_purpose && existing.released.is_empty();
+    key::is_default(existing) && is_unused && existing.id != saved.id
 }
 
 /// The versions that a name will unpin.
