@@ -1,5 +1,6 @@
 //! The folder for incomplete files, inside the destination folder.
 
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -52,10 +53,26 @@ impl Parts {
         if let Ok(found) = part.symlink_metadata() {
             let is_writable = found.permissions().mode() & OWNER_READS_AND_WRITES == OWNER_READS_AND_WRITES;
             if !found.is_file() || !is_writable {
+                // Another download may have set the permissions, and be about to move the file.
+                if found.is_file()
+                    && let Ok(file) = File::open(&part)
+                {
+                    check_unused(file.try_lock_shared())?;
+                }
                 std::fs::remove_file(&part)?;
             }
         }
         Ok(part)
+    }
+
+    /// Opens the part of a file. No other download writes to it as long as it is open.
+    pub fn open(&self, path: &Path, cid: &Cid) -> io::Result<(PathBuf, File)> {
+        let part = self.prepare(path, cid)?;
+        let file = OpenOptions::new().read(true).append(true).create(true).open(&part)?;
+        check_unused(file.try_lock())?;
+        // Another download may have moved the file before it released its lock.
+        part.symlink_metadata()?;
+        Ok((part, file))
     }
 
     /// Fails if a file would be downloaded in vain. The free space counts only once the disk has been full, because
@@ -79,5 +96,15 @@ impl Parts {
     pub fn remove_if_empty(&self) {
         // The folder may not exist, or still contain files of another incomplete download.
         let _ = std::fs::remove_dir(&self.folder);
+    }
+}
+
+/// A file system without locks must still take downloads.
+fn check_unused(locking: Result<(), TryLockError>) -> io::Result<()> {
+    match locking {
+        Err(TryLockError::WouldBlock) => {
+            Err(io::Error::other("another download is saving this file; repeat the command when that has ended"))
+        }
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
     }
 }

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use icu_normalizer::DecomposingNormalizerBorrowed;
 
-const TAKEN: &str = "another entry has this name, or one that this file system does not tell from it, for example in \
-    other case; save this entry in another folder";
+const TAKEN: &str = "another entry or another program has taken this name, or one that this file system does not tell \
+    from it, for example in other case; save this entry in another folder";
 
 /// Where an entry is saved.
 #[derive(Clone, Debug)]

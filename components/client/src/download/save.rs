@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 use std::ffi::OsStr;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -367,8 +367,9 @@ impl<S: BlockSource> Saver<'_, S> {
             self.conflict.check(OTHER_CONTENT)?;
         }
 
-        let part = self.parts.prepare(&place.path, cid)?;
-        let written = self.write(&part, node).await;
+        // The file stays open, and thus locked, until it is in its place.
+        let (part, mut file) = self.parts.open(&place.path, cid)?;
+        let written = self.write(&mut file, node).await;
         if let Err(WriteError::Disk(error)) = &written
             && self.after_failure == AfterFailure::Skip
         {
@@ -382,9 +383,8 @@ impl<S: BlockSource> Saver<'_, S> {
     }
 
     /// Writes a file, or completes it after an interrupted download.
-    async fn write(&self, part: &Path, node: &FileNode) -> Result<(), WriteError> {
-        let mut file = OpenOptions::new().read(true).append(true).create(true).open(part)?;
-        let start = verified_bytes(&self.blocks, node, &file).await?;
+    async fn write(&self, file: &mut File, node: &FileNode) -> Result<(), WriteError> {
+        let start = verified_bytes(&self.blocks, node, file).await?;
         file.set_len(start)?;
         self.parts.check_space(node.size_bytes().saturating_sub(start))?;
         self.progress.advance(start);

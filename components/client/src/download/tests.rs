@@ -279,3 +279,24 @@ async fn a_link_in_the_place_of_an_incomplete_file_is_not_followed() {
         std::fs::remove_dir_all(bench.path("top")).unwrap();
     }
 }
+
+#[tokio::test]
+async fn a_file_that_another_download_is_saving_is_left_to_it() {
+    let bench = Bench::new();
+    let file = bench.file("new", None);
+    let root = bench.folder(&[("file", file)], None);
+    std::fs::create_dir(bench.path("top")).unwrap();
+    let other = parts::Parts::choose(&bench.path("top"), &bench.blocks, root, None).await;
+    let (part, open_file) = other.open(&bench.path("top/file"), &file).unwrap();
+
+    for mode in [0o644, 0o444] {
+        std::fs::set_permissions(&part, std::fs::Permissions::from_mode(mode)).unwrap();
+        let (saved, warnings) = bench.get(root, Conflict::Replace).await;
+        assert_eq!(saved.unwrap().refused, 1);
+        assert!(warnings.contains("another download"), "{warnings}");
+        assert_eq!(std::fs::read_to_string(&part).unwrap(), "");
+    }
+    drop(open_file);
+    bench.get_all(root, Conflict::Refuse).await;
+    assert_eq!(bench.listing("top"), "file=new");
+}
