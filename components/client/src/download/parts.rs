@@ -18,6 +18,8 @@ use super::places::Place;
 
 const NAME: &str = ".ctl-get";
 const OWNER_READS_AND_WRITES: u32 = 0o600;
+/// Maximum number of attempts to open a part.
+const ATTEMPTS: usize = 5;
 
 pub struct Parts {
     /// The destination folder.
@@ -67,6 +69,16 @@ impl Parts {
 
     /// Opens the part of a file. No other download writes to it as long as it is open.
     pub fn open(&self, path: &Path, cid: &Cid) -> io::Result<(PathBuf, File)> {
+        // Each download that ends removes the folder if it is empty, also just after this one has created it.
+        for _ in 1..ATTEMPTS {
+            if let Ok(opened) = self.open_once(path, cid) {
+                return Ok(opened);
+            }
+        }
+        self.open_once(path, cid)
+    }
+
+    fn open_once(&self, path: &Path, cid: &Cid) -> io::Result<(PathBuf, File)> {
         let part = self.prepare(path, cid)?;
         let file = OpenOptions::new().read(true).append(true).create(true).open(&part)?;
         check_unused(file.try_lock())?;

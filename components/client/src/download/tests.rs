@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier, Mutex};
 
 use bytes::Bytes;
 use ipfs_unixfs::content::{BlockSource, load};
@@ -299,4 +300,29 @@ async fn a_file_that_another_download_is_saving_is_left_to_it() {
     drop(open_file);
     bench.get_all(root, Conflict::Refuse).await;
     assert_eq!(bench.listing("top"), "file=new");
+}
+
+#[tokio::test]
+async fn a_download_goes_on_if_another_one_removes_the_folder_of_incomplete_files() {
+    let bench = Bench::new();
+    let file = bench.file("new", None);
+    let parts = parts::Parts::choose(bench.disk.path(), &bench.blocks, file, Some("file")).await;
+    for _ in 0..200 {
+        let start = Barrier::new(2);
+        let has_ended = AtomicBool::new(false);
+        let opened = std::thread::scope(|scope| {
+            let remover = scope.spawn(|| {
+                start.wait();
+                while std::fs::remove_dir(&parts.folder).is_err() && !has_ended.load(Ordering::Relaxed) {
+                    std::thread::yield_now();
+                }
+            });
+            start.wait();
+            let opened = parts.open(&bench.path("file"), &file);
+            has_ended.store(true, Ordering::Relaxed);
+            remover.join().unwrap();
+            opened
+        });
+        std::fs::remove_file(opened.unwrap().0).unwrap();
+    }
 }
