@@ -50,6 +50,8 @@ pub struct Pack {
     pub bytes: u64,
     /// The size of the blocks in its index.
     pub block_bytes: u64,
+    /// The size of its index. It can exceed that of small blocks.
+    pub index_bytes: u64,
     /// False if it has no usable index and cannot be read completely, so that it may have more blocks.
     pub is_fully_known: bool,
     /// Set if the pack lacks a usable index, and the server does not hand it out. It may have any block.
@@ -375,5 +377,6 @@ async fn read_index(
         entry.damaged |= entry.end() > bytes;
     }
     let block_bytes = index.entries.iter().map(|entry| entry.length).sum();
-    Ok((Pack { name, revision, bytes, block_bytes, is_fully_known, withheld }, index))
+    let index_bytes = index.encoded_len() as u64;
+    Ok((Pack { name, revision, bytes, block_bytes, index_bytes, is_fully_known, withheld }, index))
 }

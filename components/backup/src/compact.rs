@@ -16,7 +16,7 @@ use crate::read::{Found, read_reached};
 use crate::target::Target;
 use crate::{Progress, salvage};
 
-/// Estimate of what a new pack needs besides its share of the old one: its index, and the rounding of the file system.
+/// Estimate of what the rounding of the file system adds to a new pack and its index.
 const EXTRA_BYTES: u64 = 1_000_000;
 
 #[derive(Default)]
@@ -78,7 +78,9 @@ pub async fn compact(
             None if !with_spares.contains(&number) => compaction.delete(number).await?,
             None => sparse.push(Sparse { pack: number, new_bytes: 0 }),
             Some(bytes) if (bytes as f64) < pack.block_bytes as f64 * (1.0 - waste) => {
-                sparse.push(Sparse { pack: number, new_bytes: bytes + EXTRA_BYTES });
+                // The needed blocks may be the small ones, to which most of the CIDs and of the index belong.
+                let overhead = pack.bytes.saturating_sub(pack.block_bytes) + pack.index_bytes;
+                sparse.push(Sparse { pack: number, new_bytes: bytes + overhead + EXTRA_BYTES });
             }
             Some(_) => {}
         }

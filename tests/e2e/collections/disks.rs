@@ -147,3 +147,24 @@ async fn pruning_says_how_much_space_it_needs_if_every_pack_is_in_use() {
     keeper.ok("ctl backup verify disk/target && truncate -s -4MB disk/large").await;
     assert_eq!(keeper.ok("ctl backup prune disk/target").await.out, "removed 0 backups, and freed 3.0 MB");
 }
+
+/// The CIDs and the index of these blocks are larger than their content.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_space_that_pruning_asks_for_is_enough_for_small_blocks() {
+    if !are_met(&[Need::Tmpfs]) {
+        return;
+    }
+    let cluster = TestCluster::start(1).await;
+    let keeper = Keeper::new(&cluster).await;
+    let _disk = Disk::mount(&keeper, "mount -t tmpfs -o size=20m none disk").await;
+    keeper.ok("head -c 576000 /dev/urandom > kept; head -c 100000 /dev/urandom > old").await;
+    keeper.ok("ctl add --wait --chunker size-32 --raw-leaves kept && ctl add --wait old").await;
+    keeper.ok("ctl backup push disk/target && ctl pin rm old && ctl backup push disk/target").await;
+    keeper.ok(FILL).await;
+
+    let refused = keeper.run("ctl backup prune disk/target --keep 1").await;
+    let advice = refused.errors.split_once("; free ").and_then(|(_, rest)| rest.split_once(" MB"));
+    let megabytes: f64 = advice.unwrap_or_else(|| panic!("{refused:?}")).0.parse().unwrap();
+    keeper.ok(&format!("truncate -s -{:.0}KB disk/large", megabytes * 1000.0)).await;
+    keeper.ok("ctl backup prune disk/target && ctl backup verify disk/target").await;
+}
