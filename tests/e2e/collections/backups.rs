@@ -73,3 +73,14 @@ async fn one_restored_path_does_not_overwrite_another_and_no_link_is_followed() 
     keeper.fails(&format!("ctl get {one}"), "--force").await;
     keeper.ok(&format!("ctl get --force {one} && rmdir outside && cmp one/notes.txt {one}/notes.txt")).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_folders_with_the_same_name_are_merged() {
+    let cluster = TestCluster::start(1).await;
+    let keeper = Keeper::new(&cluster).await;
+    keeper.write("one/photos/a", "one");
+    keeper.write("two/photos/b", "two");
+    keeper.ok("ctl add -r --wait one && ctl add -r --wait two && ctl backup push target").await;
+    keeper.ok("ctl backup restore target one/photos two/photos --to back").await;
+    keeper.ok("cmp one/photos/a back/photos/a && cmp two/photos/b back/photos/b").await;
+}

@@ -1,10 +1,11 @@
 //! `ctl backup restore <target> <path> --to <folder>`: saves files from a target, without a cluster.
 
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::path::Path;
 
-use ipfs_unixfs::Entity;
 use ipfs_unixfs::content::{self, ReadError};
+use ipfs_unixfs::{Entity, EntityKind};
 use pinfold_backup::{Snapshot, Target, TargetBlocks};
 use pinfold_client::download::{AfterFailure, Conflict, Download, Links, Output, Place};
 use pinfold_common::Cid;
@@ -41,10 +42,20 @@ pub async fn run(encoding: Encoding, target: &Target, arguments: &BackupRestore,
     let is_alone = arguments.cids.len() == 1;
     let names: Vec<&OsStr> = all_wanted.iter().map(|wanted| OsStr::new(&wanted.name)).collect();
     let places = Place::all_in(folder, &names);
+    let mut folder_names = HashSet::new();
     for (Wanted { path, name, cid, entity }, place) in all_wanted.into_iter().zip(places) {
-        if !is_alone && let Err(error) = place.earlier() {
+        let is_folder = matches!(entity.kind, EntityKind::Directory(_) | EntityKind::Shard(_));
+        // With --force, the files of one folder could overwrite those of the other.
+        let is_merged = is_folder && !arguments.force && folder_names.contains(&name);
+        if !is_alone
+            && !is_merged
+            && let Err(error) = place.earlier()
+        {
             report(&path, Failure::local(format!("saving {}", place.path.display()), error), &mut unsaved)?;
             continue;
+        }
+        if is_folder {
+            folder_names.insert(name.clone());
         }
         let download = Download {
             name: Some(name),
