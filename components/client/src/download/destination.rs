@@ -84,7 +84,15 @@ impl<S: BlockSource> Download<'_, S> {
                 create_chosen_folder(&parent)?;
                 let place = Place::alone(parent.join(&name));
                 let was_folder = place.path.symlink_metadata().is_ok_and(|found| found.is_dir());
+                let link = std::fs::read_link(&place.path);
                 create_folder(&place, conflict).map_err(|error| failed(&place.path, error))?;
+                // The user may have made the link, to keep the folder on another disk.
+                if let Ok(target) = link {
+                    progress.warn(&format!(
+                        "replaced the link {} with a folder; to save in {target:?}, name that as the destination",
+                        place.path.display()
+                    ));
+                }
                 (place.path, !was_folder)
             }
             Output::Inside(folder) | Output::Folder(folder) => {

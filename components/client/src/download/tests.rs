@@ -326,3 +326,14 @@ async fn a_download_goes_on_if_another_one_removes_the_folder_of_incomplete_file
         std::fs::remove_file(opened.unwrap().0).unwrap();
     }
 }
+
+#[tokio::test]
+async fn a_link_that_the_saved_folder_replaces_is_named() {
+    let bench = Bench::new();
+    std::fs::create_dir(bench.path("other-disk")).unwrap();
+    std::os::unix::fs::symlink("other-disk", bench.path("top")).unwrap();
+    let (saved, warnings) =
+        bench.get(bench.folder(&[("file", bench.file("new", None))], None), Conflict::Replace).await;
+    assert_eq!(saved.unwrap().files, 1);
+    assert!(warnings.contains("replaced the link") && warnings.contains("other-disk"), "{warnings}");
+}
