@@ -122,7 +122,8 @@ impl Operations {
         };
         if let Some(name) = self.find_key(user, title).await? {
             // The caller may not know that listing the keys has created the default key.
-            let is_unused_default = title == key::DEFAULT && self.has_unused_key(user, &name.name).await?;
+            let is_unused_default =
+                title == key::DEFAULT && name.has_key && key::is_unused_default(&self.name(user, &name.name).await?);
             if is_unused_default && request.key.is_none() {
                 return Ok(name);
             }
@@ -143,11 +144,6 @@ impl Operations {
             request.key_name = Some(title.to_owned());
         }
         self.configure_name(user, request).await
-    }
-
-    async fn has_unused_key(&self, user: &User, label: &str) -> Result<bool> {
-        let name = self.name(user, label).await?;
-        Ok(name.has_key && name.versions.is_empty() && name.pending.is_none() && name.sharing.is_none())
     }
 
     async fn is_free_label(&self, label: &str) -> Result<bool> {

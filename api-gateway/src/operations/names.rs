@@ -56,7 +56,7 @@ impl Operations {
     pub async fn configure_name(&self, user: &User, request: ConfigureName) -> Result<Name> {
         names::check_name(&request.name)?;
         if request.key.is_some() && request.existence() != Existence::MustBeNew {
-            self.check_may_end(user, &request.name, "replace the key of a name", may_end_key).await?;
+            self.check_may_end(user, &request.name, "replace the key of a name", may_replace_key).await?;
         }
         if !request.remove_domains.is_empty() {
             self.check_may_end(user, &request.name, "remove a domain", may_end_domains).await?;
@@ -173,6 +173,11 @@ fn require_owner(user: &User, name: &Name) -> Result<()> {
 /// A followed name has no key.
 fn may_end_key(user: &User, name: &Name) -> Result<()> {
     if name.following.is_some() { Ok(()) } else { may_touch_key(user, name) }
+}
+
+/// A token may import the default key of its user, and listing the keys first must not take that right away.
+fn may_replace_key(user: &User, name: &Name) -> Result<()> {
+    if name.owner == user.name() && names::key::is_unused_default(name) { Ok(()) } else { may_end_key(user, name) }
 }
 
 fn may_end_domains(user: &User, name: &Name) -> Result<()> {

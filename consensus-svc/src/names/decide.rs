@@ -202,7 +202,7 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
         }
         Change::Restore(saved) => {
             let existing = stored(label, context);
-            if existing.is_none_or(|existing| gives_way_to(existing, saved)) {
+            if existing.is_none_or(|existing| names::key::is_unused_default(existing) && existing.id != saved.id) {
                 let revision = existing.map_or(0, |existing| existing.revision);
                 *name = comparing_again(Name { revision, ..settings::restored(saved, context.names)? }, now);
                 name.sequence = next_sequence(saved.sequence, now);
@@ -231,15 +231,6 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// A client of Kubo's API creates the default key merely by listing the keys, which must not keep the saved one out.
-/// `ctl backup restore` makes the same decision.
-fn gives_way_to(existing: &Name, saved: &Name) -> bool {
-    let has_content = !existing.versions.is_empty() || pinned(existing).next().is_some();
-    let has_purpose = !existing.domains.is_empty() || existing.sharing.is_some() || existing.following.is_some();
-    let is_unused = !has_content && !has_purpose && existing.released.is_empty();
-    names::key::is_default(existing) && is_unused && existing.id != saved.id
 }
 
 /// Checks the settings of a deployment, and returns those that wait for its version. A deployment that never becomes

@@ -134,3 +134,23 @@ async fn listing_the_keys_before_a_restore_does_not_cost_the_saved_default_key()
     assert_eq!(rpc.default_key().await, id);
     assert_eq!(rpc.text_of("name/resolve", "Path").await, format!("/ipfs/{cid}"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_imports_a_listed_default_key_but_replaces_none_that_has_published() {
+    let cluster = with_tenants().await;
+    let token = cluster
+        .ctl_prints(0, &["--basic-auth", "bob:bob-password", "token", "create", "--role=pin", "--name=script"])
+        .await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let import = async |label: &str| {
+        std::fs::write(file.path(), key::generate().unwrap()).unwrap();
+        let path = file.path().to_str().unwrap();
+        cluster.run_ctl(0, &["--token", token.trim(), "name", "key", "import", label, path]).await.0 == 0
+    };
+    let bob = Rpc(&cluster, BOB);
+    let listed = bob.default_key().await;
+    assert!(import(&key::default_label("bob")).await);
+    assert_ne!(bob.default_key().await, listed);
+    bob.ok("name/publish?arg=bafkqaaa").await;
+    assert!(!import(&key::default_label("bob")).await);
+}

@@ -46,7 +46,7 @@ impl SavedNames {
             }
             // The list has only the current version of each name.
             let now = client.names().get(NameRequest { name: name.name.clone() }).await?.into_inner();
-            if gives_way_to(&now, name) {
+            if key::is_unused_default(&now) && now.id != name.id {
                 names.absent.push(name.clone());
                 continue;
             }
@@ -113,14 +113,6 @@ impl SavedNames {
             ));
         }
     }
-}
-
-/// Whether the leader replaces a name by the saved one. Listing the keys in Kubo's API creates such a name.
-fn gives_way_to(existing: &Name, saved: &Name) -> bool {
-    let has_content = !existing.versions.is_empty() || pinned(existing).next().is_some();
-    let has_purpose = !existing.domains.is_empty() || existing.sharing.is_some() || existing.following.is_some();
-    let is_unused = !has_content && !has_purpose && existing.released.is_empty();
-    key::is_default(existing) && is_unused && existing.id != saved.id
 }
 
 /// The versions that a name will unpin.
