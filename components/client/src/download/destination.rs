@@ -1,5 +1,7 @@
 //! Decides where a download is saved.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
@@ -79,19 +81,21 @@ impl<S: BlockSource> Download<'_, S> {
             EntityKind::Directory(_) | EntityKind::Shard(_) => true,
             EntityKind::File(_) | EntityKind::Symlink { .. } | EntityKind::Other(_) => false,
         };
+        // A later version would be saved through such a link.
+        if let (EntityKind::Symlink { target }, Output::Inside(parent), Links::Inside) = (&entity.kind, &output, links)
+            && parent.join(OsStr::from_bytes(target)).is_dir()
+        {
+            let why = "this is a link to one of your folders, and could expose your files; --all-links creates it";
+            return Err(Failure::local(format!("saving {}", parent.join(&name).display()), why));
+        }
         let (top, is_top_new) = match output {
             Output::Inside(parent) if is_folder => {
                 create_chosen_folder(&parent)?;
                 let place = Place::alone(parent.join(&name));
-                let was_folder = place.path.symlink_metadata().is_ok_and(|found| found.is_dir());
-                let link = std::fs::read_link(&place.path);
-                create_folder(&place, conflict).map_err(|error| failed(&place.path, error))?;
-                // The user may have made the link, to keep the folder on another disk.
-                if let Ok(target) = link {
-                    progress.warn(&format!(
-                        "replaced the link {} with a folder; to save in {target:?}, name that as the destination",
-                        place.path.display()
-                    ));
+                // This follows a link, with which the user may keep the folder on another disk.
+                let was_folder = place.path.is_dir();
+                if !was_folder {
+                    create_folder(&place, conflict).map_err(|error| failed(&place.path, error))?;
                 }
                 (place.path, !was_folder)
             }

@@ -95,13 +95,17 @@ impl Bench {
 
     /// Returns the result and the warnings.
     async fn get(&self, cid: Cid, conflict: Conflict) -> (Outcome<Saved>, String) {
+        self.get_with(cid, conflict, Links::All).await
+    }
+
+    async fn get_with(&self, cid: Cid, conflict: Conflict, links: Links) -> (Outcome<Saved>, String) {
         let download = Download {
             blocks: self.blocks.clone(),
             path: &cid.into(),
             name: Some("top".to_owned()),
             output: Output::Inside(self.disk.path().to_owned()),
             conflict,
-            links: Links::All,
+            links,
             after_failure: AfterFailure::Skip,
             explain,
         };
@@ -328,12 +332,14 @@ async fn a_download_goes_on_if_another_one_removes_the_folder_of_incomplete_file
 }
 
 #[tokio::test]
-async fn a_link_that_the_saved_folder_replaces_is_named() {
+async fn a_folder_is_saved_through_a_link_of_the_user_which_no_download_can_make() {
     let bench = Bench::new();
     std::fs::create_dir(bench.path("other-disk")).unwrap();
+    let (planted, _) = bench.get_with(bench.link("other-disk"), Conflict::Replace, Links::Inside).await;
+    assert!(planted.unwrap_err().to_string().contains("a link to one of your folders"));
+
     std::os::unix::fs::symlink("other-disk", bench.path("top")).unwrap();
-    let (saved, warnings) =
-        bench.get(bench.folder(&[("file", bench.file("new", None))], None), Conflict::Replace).await;
-    assert_eq!(saved.unwrap().files, 1);
-    assert!(warnings.contains("replaced the link") && warnings.contains("other-disk"), "{warnings}");
+    bench.get_all(bench.folder(&[("file", bench.file("new", None))], None), Conflict::Refuse).await;
+    assert!(bench.path("top").is_symlink());
+    assert_eq!(bench.listing("other-disk"), "file=new");
 }
