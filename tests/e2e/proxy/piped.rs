@@ -64,3 +64,12 @@ async fn every_line_of_standard_input_is_an_argument() {
     // As in Kubo, a call that takes one argument reads one line.
     assert_eq!(ipfs.piped(&["block", "stat"], &[FILE, FOLDER]).await, ipfs.run(&["block", "stat", FILE]).await);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cat_names_a_bad_path_among_good_ones_before_it_sends_anything() {
+    let cluster = super::as_kubo::with_tenants().await;
+    let good = pinfold_tests::content::identity_cid("text");
+    let call = format!("cat?arg={good}&arg=nonsense");
+    let reply = super::as_kubo::Rpc(&cluster, crate::users::ANN).call(&call).await;
+    assert!(reply.status != 200 && reply.text().contains("nonsense"), "{}", reply.text());
+}

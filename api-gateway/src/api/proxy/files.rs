@@ -4,6 +4,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipfs_unixfs::content::{Archive, DEFAULT_GZIP_LEVEL, load, read_file, write_archive};
 use ipfs_unixfs::{EntityKind, FileNode};
+use pinfold_common::ids::shorten;
 use pinfold_common::{Cid, Error, Result};
 
 use super::Call;
@@ -24,6 +25,10 @@ impl Call<'_> {
             _ => return Err(Error::invalid("offset and length are allowed only with a single path")),
         };
         let file = open_file(&blocks, first).await?;
+        // Once the response has begun, it can only break off, without a reason.
+        for path in &others {
+            open_file(&blocks, path).await.map_err(|error| error.context(shorten(path)))?;
+        }
         let start = offset.min(file.size_bytes());
         let end = if has_length { start.saturating_add(length).min(file.size_bytes()) } else { file.size_bytes() };
         let size = others.is_empty().then_some(end - start);
