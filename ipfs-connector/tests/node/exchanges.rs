@@ -366,6 +366,18 @@ async fn a_router_that_limits_its_rate_gets_a_pause_from_all_pins() {
     assert_eq!(requests.load(Ordering::SeqCst), 1);
 }
 
+#[tokio::test]
+async fn the_pause_of_a_router_does_not_hold_up_the_gateways() {
+    let blocks = tree(2, 5);
+    let (url, _) = gateway(&blocks).await;
+    // The pause outlasts the pin, but a look-up waits for its end.
+    let (router, requests) = counting_router(&url, |_| Some(Answer::new(429).header("Retry-After", "25"))).await;
+    let folder = tempfile::tempdir().unwrap();
+    let node = node_with(&folder, &[router], vec![url]).await;
+    pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
+    assert_eq!(requests.load(Ordering::SeqCst), 1);
+}
+
 /// Of the providers, one has no gateway, one accepts connections but never answers, one has only the root, one sends
 /// wrong data, one always fails, and one has all blocks. The configured gateway is not needed.
 // guarantees: K8

@@ -231,12 +231,11 @@ impl Search {
     }
 
     async fn named_by_routers(&self, interest: Option<&Interest<'_>>, found: mpsc::Sender<Contact>) {
-        let Some(look_up) = interest.map(Interest::look_up) else { return };
-        let mut answers = look_up.answers();
+        let Some(mut look_up) = interest.map(Interest::look_up) else { return };
         let mut seen = HashSet::new();
         loop {
-            let current = answers.borrow_and_update().clone();
-            for node in current.routers.into_iter().flat_map(|answer| answer.nodes) {
+            let has_result = look_up.result().is_some();
+            for node in look_up.nodes() {
                 if seen.insert(node.peer) {
                     let permitted = Contact::new(node.peer, node.addresses, self.trust_in_strangers);
                     let provider = Contact { has_only_other_transports: node.has_only_other_transports, ..permitted };
@@ -244,9 +243,10 @@ impl Search {
                     let _ = found.try_send(provider);
                 }
             }
-            if current.is_complete || answers.changed().await.is_err() {
+            if has_result {
                 return;
             }
+            look_up.changed().await;
         }
     }
 

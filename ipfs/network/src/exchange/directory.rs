@@ -21,6 +21,9 @@ use crate::routers::{LookUp, Routers, gateway_url};
 const MAX_ENTRIES: u64 = 1024;
 const ENTRY_TTL: Duration = Duration::from_secs(600);
 
+/// Time for which overlapping requests still share a look-up that has not led to a block.
+const STALE_TTL: Duration = Duration::from_secs(2);
+
 /// Maximum number of gateways in each list of an entry.
 const MAX_GATEWAYS: usize = 16;
 
@@ -130,7 +133,11 @@ impl Interest<'_> {
     /// Asks the routers, unless they have been asked lately.
     pub fn look_up(&self) -> LookUp {
         let mut state = self.entry.state.lock();
-        state.look_up.take_if(|(_, started)| started.elapsed() >= ENTRY_TTL);
+        let ttl = if state.is_stale { STALE_TTL } else { ENTRY_TTL };
+        state.look_up.take_if(|(look_up, started)| started.elapsed() >= ttl && look_up.result().is_some());
+        if state.look_up.is_none() {
+            state.is_stale = false;
+        }
         let start = || (self.directory.routers.find(&self.cid), Instant::now());
         state.look_up.get_or_insert_with(start).0.clone()
     }
@@ -184,7 +191,27 @@ impl Drop for Interest<'_> {
         state.interests -= 1;
         if state.interests == 0 {
             let is_stale = std::mem::take(&mut state.is_stale);
-            state.look_up.take_if(|(look_up, _)| is_stale || !look_up.has_result());
+            state.look_up.take_if(|(look_up, _)| is_stale || !look_up.is_worth_keeping());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trust::Trust;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_look_up_is_repeated_although_requests_overlap() {
+        let directory = Directory::new(Routers::none(Trust::OnlyPublic).unwrap());
+        let interest = directory.interest(*crate::tests::block(1, 10).cid());
+        let age_after = async |time| {
+            tokio::time::advance(time).await;
+            interest.look_up();
+            interest.entry.state.lock().look_up.as_ref().unwrap().1.elapsed()
+        };
+        assert_eq!([age_after(STALE_TTL).await, age_after(STALE_TTL).await], [Duration::ZERO, STALE_TTL]);
+        interest.mark_as_stale();
+        assert_eq!([age_after(STALE_TTL).await, age_after(STALE_TTL).await], [Duration::ZERO, STALE_TTL]);
     }
 }

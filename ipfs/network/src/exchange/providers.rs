@@ -103,7 +103,7 @@ impl BlockExchange for Providers {
 
         // A busy provider probably has the block, so there is no need to ask the routers for others.
         let of_block = self.directory.interest(want.cid);
-        if want.cid != want.root && !attempts.is_any_busy(&dag.gateways()) {
+        if want.cid != want.root && answers.is_complete && !attempts.is_any_busy(&dag.gateways()) {
             attempts.guesses.clear();
             let looking_up = async { answers = of_block.look_up().complete().await };
             if let Some(block) = attempts.ask(|| of_block.gateways(), looking_up).await {
@@ -113,6 +113,10 @@ impl BlockExchange for Providers {
 
         let named = [dag.gateways(), of_block.gateways()].concat();
         let error = attempts.failure(&named, &describe(&answers)).unwrap_or_else(|| nobody_named(&answers));
+        if !answers.is_complete {
+            // A pin comes back, and finds the same look-up, which goes on after the pause.
+            return Err(FetchError::Busy(error.to_string()));
+        }
         if !matches!(error, FetchError::Busy(_)) {
             dag.mark_as_stale();
             of_block.mark_as_stale();

@@ -16,6 +16,7 @@ use pinfold_base::ids::{parse_peer_id, shorten};
 use pinfold_base::{Cid, Error, Result, http_client};
 use reqwest::Client;
 use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::FetchError;
@@ -33,6 +34,8 @@ pub use reqwest::Url;
 pub const ROUTERS: &str = "ipfs.routers";
 pub const ALLOW_PRIVATE: &str = "ipfs.allow_private_providers";
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+/// Interval at which a look-up checks whether its routers have asked for a pause.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of providers after which routers may end an answer.
 const CUT_PROVIDERS: usize = 100;
 
@@ -79,18 +82,21 @@ pub struct Answer {
     pub problem: Option<String>,
     /// Whether the problem is that the router limits the rate of requests.
     pub is_busy: bool,
+    pub has_ended: bool,
 }
 
 /// The answers that the routers have sent so far.
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
     pub routers: Vec<Answer>,
+    /// Only set in a [result](LookUp::complete).
     pub is_complete: bool,
 }
 
 /// A running look-up. Dropping its last clone cancels the requests.
 #[derive(Clone)]
 pub struct LookUp {
+    routers: Routers,
     answers: watch::Receiver<Answers>,
     _asking: Arc<AbortOnDropHandle<()>>,
 }
@@ -148,9 +154,8 @@ impl Routers {
         let asking = tokio::spawn(async move {
             let routers = inner.routers.iter().enumerate();
             join_all(routers.map(|(at, router)| inner.ask(router, &cid, Progress { all: &progress, at }))).await;
-            progress.send_modify(|answers| answers.is_complete = true);
         });
-        LookUp { answers, _asking: Arc::new(AbortOnDropHandle::new(asking)) }
+        LookUp { routers: self.clone(), answers, _asking: Arc::new(AbortOnDropHandle::new(asking)) }
     }
 }
 
@@ -221,11 +226,13 @@ impl Inner {
         if progress.is_cut() && progress.gateways() < MAX_GATEWAYS {
             asked = self.read(router, cid, Filter::OnlyHttp, progress).await;
         }
-        let Err(problem) = asked else { return };
-        tracing::debug!(router = router.host(), %cid, %problem, "a delegated router did not answer");
+        if let Err(problem) = &asked {
+            tracing::debug!(router = router.host(), %cid, %problem, "a delegated router did not answer");
+        }
         progress.change(|answer| {
-            answer.is_busy = matches!(problem, FetchError::Busy(_));
-            answer.problem = Some(problem.to_string());
+            answer.is_busy = matches!(asked, Err(FetchError::Busy(_)));
+            answer.problem = asked.err().map(|problem| problem.to_string());
+            answer.has_ended = true;
         });
     }
 
@@ -284,8 +291,9 @@ impl Inner {
 }
 
 impl LookUp {
-    pub fn answers(&self) -> watch::Receiver<Answers> {
-        self.answers.clone()
+    /// The nodes that the routers have named so far.
+    pub(crate) fn nodes(&self) -> Vec<Contact> {
+        self.answers.borrow().routers.iter().flat_map(|answer| answer.nodes.clone()).collect()
     }
 
     /// The gateways that the routers have named so far.
@@ -293,18 +301,42 @@ impl LookUp {
         self.answers.borrow().routers.iter().flat_map(|answer| answer.gateways.clone()).collect()
     }
 
-    /// Whether all routers have answered, or one has named a provider.
-    pub(crate) fn has_result(&self) -> bool {
-        let answers = self.answers.borrow();
-        answers.is_complete || answers.routers.iter().any(|answer| answer.providers > 0)
+    /// Whether the look-up has a result, or only waits for the end of a pause.
+    pub(crate) fn is_worth_keeping(&self) -> bool {
+        let has_providers = self.answers.borrow().routers.iter().any(|answer| answer.providers > 0);
+        has_providers || self.result().is_some()
     }
 
-    /// Waits until all routers have answered.
-    pub async fn complete(&self) -> Answers {
-        let mut progress = self.answers.clone();
-        // The wait fails only if the look-up has panicked.
-        let complete = progress.wait_for(|answers| answers.is_complete).await.map(|answers| answers.clone());
-        complete.unwrap_or_default()
+    /// The answers, unless a router is still being asked. One that has asked for a pause holds nobody up. It counts as busy,
+    /// and the answers as incomplete.
+    pub(crate) fn result(&self) -> Option<Answers> {
+        let mut answers = self.answers.borrow().clone();
+        answers.is_complete = answers.routers.iter().all(|answer| answer.has_ended);
+        for (answer, router) in answers.routers.iter_mut().zip(self.routers.all()) {
+            if !answer.has_ended {
+                answer.problem = Some(router.pause()?);
+                answer.is_busy = true;
+            }
+        }
+        Some(answers)
+    }
+
+    /// Waits until there may be a new provider or a result.
+    pub(crate) async fn changed(&mut self) {
+        // The beginning of a pause is no change of the answers.
+        if let Ok(Err(_)) = timeout(PAUSE_INTERVAL, self.answers.changed()).await {
+            sleep(PAUSE_INTERVAL).await;
+        }
+    }
+
+    /// Waits until all routers have answered, or have asked for a pause.
+    pub async fn complete(mut self) -> Answers {
+        loop {
+            if let Some(answers) = self.result() {
+                return answers;
+            }
+            self.changed().await;
+        }
     }
 }
 

@@ -30,6 +30,8 @@ const SLOW_TIME: Duration = Duration::from_secs(120);
 /// Maximum number of look-ups of providers that run at the same time. Further look-ups wait.
 const PARALLEL_LOOK_UPS: usize = 16;
 
+const TOO_MANY: &str = "too many requests";
+
 #[derive(Debug)]
 pub struct Router {
     base: Url,
@@ -44,13 +46,15 @@ pub struct Router {
 struct Pace {
     /// The router gets no request before this time.
     next_at: Instant,
+    /// The end of the last pause.
+    paused_until: Instant,
     refused_at: Option<Instant>,
     backoff: Backoff,
 }
 
 impl Pace {
     fn new(now: Instant) -> Pace {
-        Pace { next_at: now, refused_at: None, backoff: Backoff::new(FIRST_PAUSE, MAX_PAUSE) }
+        Pace { next_at: now, paused_until: now, refused_at: None, backoff: Backoff::new(FIRST_PAUSE, MAX_PAUSE) }
     }
 
     /// Counts a request, or fails with the time of the next turn.
@@ -71,7 +75,8 @@ impl Pace {
             pause = pause.max(self.backoff.pause());
             self.refused_at = Some(now);
         }
-        self.next_at = self.next_at.max(now + pause);
+        self.paused_until = self.paused_until.max(now + pause);
+        self.next_at = self.next_at.max(self.paused_until);
     }
 }
 
@@ -97,13 +102,18 @@ impl Router {
         url
     }
 
+    /// Says for how long the router gets no requests, if it has asked for a pause.
+    pub(super) fn pause(&self) -> Option<String> {
+        let left = self.pace.lock().paused_until.checked_duration_since(Instant::now())?;
+        Some(format!("{TOO_MANY}; waiting for {} s", left.as_secs() + 1))
+    }
+
     /// Sends a request, and repeats it after each pause that the router asks for. Fails with `Busy` if that takes too long.
     pub async fn send(&self, request: impl Fn(&Client) -> RequestBuilder) -> Result<Response> {
         let deadline = Instant::now() + MAX_WAIT;
         loop {
             if !self.wait_for_turn(deadline).await {
-                let left = self.pace.lock().next_at.duration_since(Instant::now());
-                return Err(FetchError::Busy(format!("too many requests; waiting for {} s", left.as_secs() + 1)));
+                return Err(FetchError::Busy(self.pause().unwrap_or_else(|| TOO_MANY.to_owned())));
             }
             let sent_at = Instant::now();
             let response = request(&self.client).timeout(ANSWER_DEADLINE).send().await.map_err(failure)?;
