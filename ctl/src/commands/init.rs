@@ -280,6 +280,9 @@ pub fn create(folder: &Path, new: NewPeer<'_>) -> Outcome {
     if let Some(network) = file.as_ref().ok().and_then(network::describe) {
         output::note(format_args!("IPFS network: {network}"));
     }
+    if let Some(ports) = network::describe_ports(&file.as_ref().map(network::open_ports).unwrap_or_default()) {
+        output::note(ports);
+    }
     match file.map_err(LocalError::from).and_then(|file| describe_addresses(&file)) {
         Ok(description) => output::note(description.trim_end()),
         Err(error) => output::note(format_args!("cannot determine yet how other peers reach this one: {error}")),

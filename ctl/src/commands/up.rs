@@ -179,9 +179,8 @@ async fn description(cluster: &Cluster, programs: &Programs, took: Duration) -> 
     let ipfs = describe_ipfs(&first.folder, &cluster.options.ipfs);
     let _ = writeln!(text, "IPFS: {ipfs}");
     let ports: Vec<String> = cluster.peers.iter().flat_map(open_ports).collect();
-    if !ports.is_empty() {
-        let noun = if ports.len() == 1 { "port" } else { "ports" };
-        let _ = writeln!(text, "Open to other IPFS nodes: TCP {noun} {}", ports.join(", "));
+    if let Some(ports) = network::describe_ports(&ports) {
+        let _ = writeln!(text, "{ports}");
     }
     text.push_str("Ctrl-C stops the cluster.\n");
     text

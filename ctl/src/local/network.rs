@@ -82,6 +82,16 @@ pub fn open_ports(file: &File) -> Vec<String> {
     ports
 }
 
+/// `None` if there are no open ports.
+pub fn describe_ports(ports: &[String]) -> Option<String> {
+    let noun = match ports.len() {
+        0 => return None,
+        1 => "port",
+        _ => "ports",
+    };
+    Some(format!("Open to other IPFS nodes: TCP {noun} {}", ports.join(", ")))
+}
+
 /// Says in one line what an embedded node does on the IPFS network. `None` with Kubo.
 pub fn describe(file: &File) -> Option<String> {
     if file.string("ipfs.backend").ok()? != "embedded" {

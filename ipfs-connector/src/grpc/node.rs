@@ -115,6 +115,11 @@ impl Node for NodeService {
         };
         let cid =
             Some(&request.get_ref().cid).filter(|cid| !cid.is_empty()).map(|cid| cid_from_bytes(cid)).transpose()?;
+        if cid
+            .is_some_and(|cid| ipfs_unixfs::inline_data(&cid).is_some() || ipfs_unixfs::Verified::empty(&cid).is_some())
+        {
+            return Err(Error::invalid("no node has to be asked for the block of this CID; choose another one").into());
+        }
         let (steps, ended) = mpsc::channel(1);
         let trial = Trial { node, routers: self.0.routers.clone(), cid, steps };
         // The trial is part of the stream, so it ends with the call.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ipfs_network::exchange::Want;
 use ipfs_network::routers::Routers;
+use ipfs_network::swarm::Addresses;
 use ipfs_network::swarm::identify::AGENT;
-use ipfs_network::swarm::{Addresses, ip_of};
 use ipfs_network::{ClosestServers, Mode, Network};
 use ipfs_node::EmbeddedNode;
 use pinfold_common::size::count;
@@ -194,12 +194,17 @@ async fn dialable(network: &Network, servers: &ClosestServers<'_>) -> Finding {
         Some(port) if !has_evidence => {
             return (Outcome::Limited, format!("unknown, because no server has tried its TCP port {port}"));
         }
-        Some(_) if addresses.is_reachable() == Some(true) => return reached(addresses),
+        Some(_) if addresses.confirmed().contains(&true) => return reached(addresses),
         Some(port) => format!("servers have tried TCP port {port} in vain; open or forward it"),
     };
     let punching = "need a hole punch, which some NATs prevent";
     if !is_public {
         (Outcome::Limited, format!("no: {problem}. Fetches from nodes behind NAT {punching}"))
+    } else if !addresses.is_cut_off() {
+        (
+            Outcome::Failed,
+            format!("no: {problem}. It was open before, so the peer looks for relays only after more checks"),
+        )
     } else if addresses.relayed().is_empty() {
         (Outcome::Failed, format!("no: {problem}. It has no relay either; see ipfs.embedded.use_relays"))
     } else {
@@ -222,9 +227,7 @@ fn reached(addresses: &Addresses) -> Finding {
             format!("it reaches itself on TCP port {port}, but no server can be asked to try its configured address");
         return (Outcome::Limited, text);
     }
-    if !addresses.relayed().is_empty()
-        || addresses.public().iter().all(|address| ip_of(address).is_some_and(|ip| ip.is_ipv6()))
-    {
+    if addresses.confirmed() == [false, true] {
         return (Outcome::Limited, format!("TCP port {port} is open only over IPv6, which most nodes lack"));
     }
     let how = if addresses.mapped_port().is_some() { ", which the router forwards (UPnP)" } else { "" };

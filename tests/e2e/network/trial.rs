@@ -56,6 +56,15 @@ async fn the_trial_says_which_steps_work_and_names_nothing_of_the_peer() {
     let refusal = laptop.ctl_output(&["doctor", "--network", "--cid", &private]).await;
     assert!(String::from_utf8_lossy(&refusal.stderr).contains("this CID is private"), "{refusal:?}");
 
+    let empty = laptop.ctl_output(&["doctor", "--network", "--cid", "/ipfs/bafkqaaa"]).await;
+    assert!(String::from_utf8_lossy(&empty.stderr).contains("no node has to be asked"), "{empty:?}");
+
+    let closing = "add table ip t; add chain ip t in { type filter hook input priority 0; }; \
+        add rule ip t in iifname uplink ct state new meta l4proto tcp reject with tcp reset";
+    assert!(server.machine.command("/usr/sbin/nft").arg(closing).status().await.unwrap().success());
+    let (code, steps) = trial(&server).await;
+    assert!(code == 1 && steps.contains("dialable failed"), "{steps}");
+
     for server in &mut servers {
         server.kill().await;
     }

@@ -60,7 +60,7 @@ pub fn troubles(own: &OwnFacts) -> Vec<Finding> {
 /// What is worth knowing for somebody who looks for a problem, but no trouble of the cluster.
 pub fn hints(own: &OwnFacts) -> Option<Finding> {
     let state = own.node_settings.as_ref().ok()?.network.as_ref()?;
-    Some(network::on_loopback(&own.name, state)?.about(own.peer))
+    Some(network::on_loopback(&own.name, &own.folder, state)?.about(own.peer))
 }
 
 fn open_api(name: &str, exposure: Exposure) -> Finding {

@@ -1,7 +1,9 @@
 //! Says whether a peer publishes content, and whether other IPFS nodes can reach it. Contains only pure functions.
 
 use std::net::SocketAddr;
+use std::path::Path;
 
+use pinfold_common::machine::installation::with_config;
 use pinfold_proto::connector::NetworkState;
 
 use crate::finding::{Finding, Severity, list};
@@ -16,13 +18,14 @@ pub fn findings(name: &str, network: &NetworkState) -> Vec<Finding> {
 }
 
 /// A peer that only fetches works well enough on loopback, so only `ctl doctor` mentions it.
-pub fn on_loopback(name: &str, network: &NetworkState) -> Option<Finding> {
+pub fn on_loopback(name: &str, folder: &Path, network: &NetworkState) -> Option<Finding> {
     let is_behind_proxy = !network.public_addresses.is_empty();
     if network.public || is_behind_proxy || outside_port(network).is_some() {
         return None;
     }
     let port = sockets(network).next()?.port();
-    let command = format!("ctl config set ipfs.embedded.listen_multiaddress /ip4/0.0.0.0/tcp/{port}");
+    let command =
+        with_config(&format!("ctl config set ipfs.embedded.listen_multiaddress /ip4/0.0.0.0/tcp/{port}"), folder);
     let finding = Finding::new(
         Severity::Advice,
         "unreachable",
@@ -245,14 +248,19 @@ mod tests {
     fn a_peer_that_only_fetches_is_told_if_it_cannot_be_dialed() {
         let local = NetworkState { listening: vec!["127.0.0.1:4001".to_owned()], ..NetworkState::default() };
         assert_eq!(findings("a", &local), []);
-        assert!(on_loopback("a", &local).unwrap().action.contains("/ip4/0.0.0.0/tcp/4001"));
+        assert!(
+            on_loopback("a", Path::new("/peer"), &local)
+                .unwrap()
+                .action
+                .contains("/ip4/0.0.0.0/tcp/4001 --config /peer")
+        );
 
         let server = NetworkState {
             listening: vec!["0.0.0.0:4001".to_owned()],
             public_addresses: vec!["/ip4/192.0.2.1/tcp/4001".to_owned()],
             ..local
         };
-        assert_eq!((findings("a", &server), on_loopback("a", &server)), (Vec::new(), None));
+        assert_eq!((findings("a", &server), on_loopback("a", Path::new("/peer"), &server)), (Vec::new(), None));
         let firewall = NetworkState { reachable: Some(false), ..server };
         assert!(findings("a", &firewall)[0].action.starts_with("Open TCP port 4001"));
     }

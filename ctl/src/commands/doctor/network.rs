@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pinfold_common::ids::parse_cid;
+use pinfold_common::content_address::to_cid;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::types::network_step::Outcome as StepOutcome;
 use pinfold_proto::types::{NetworkStep, NetworkTrialCall};
@@ -17,7 +17,7 @@ use crate::output;
 const STEP_DEADLINE: Duration = Duration::from_secs(150);
 
 pub async fn run(global: &Global, cid: Option<&str>) -> Outcome {
-    let cid = cid.map(parse_cid).transpose().map_err(|error| Failure::local("reading --cid", error))?;
+    let cid = cid.map(to_cid).transpose().map_err(|error| Failure::local("reading --cid", error))?;
     let request = NetworkTrialCall { cid: cid.map(|cid| cid.to_bytes()).unwrap_or_default() };
     let mut incoming = global.connect().await?.cluster().try_network(request).await?.into_inner();
     let is_text = global.encoding() == Encoding::Text;

@@ -110,11 +110,13 @@ impl Presence {
         let addresses = &self.swarm.addresses;
         let mut backoff = Backoff::new(FIRST_PAUSE, VISIT_INTERVAL);
         let mut next_check = Instant::now();
+        let mut needed_help = false;
         loop {
             // `ctl doctor` reports if there are none.
             let (servers, _) = ClosestServers::find(&self.swarm, &self.dht, self.protocols).await;
             if Instant::now() >= next_check {
                 self.find_way_in(&servers).await;
+                needed_help = addresses.needs_help();
                 let is_settled = addresses.is_reachable() == Some(true) && !addresses.outside.lock().is_in_doubt();
                 if is_settled && servers.count() > 0 {
                     backoff.reset();
@@ -130,6 +132,7 @@ impl Presence {
             tokio::select! {
                 () = sleep_until(next_check) => {}
                 () = self.addresses_differ(&told) => {}
+                () = self.found_cut_off(needed_help) => next_check = Instant::now(),
                 () = self.moved(&servers) => {
                     backoff.reset();
                     next_check = Instant::now();
@@ -193,6 +196,13 @@ impl Presence {
             if self.swarm.addresses.announced() != told {
                 return;
             }
+        }
+    }
+
+    /// Waits until a check by `ctl doctor --network` shows that the node needs help, unless the last visit has shown that.
+    async fn found_cut_off(&self, needed_help: bool) {
+        while needed_help || !self.swarm.addresses.needs_help() {
+            sleep(CHANGE_INTERVAL).await;
         }
     }
 

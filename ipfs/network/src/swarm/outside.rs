@@ -77,6 +77,11 @@ impl Outside {
         self.families.iter().any(|family| family.is_reachable == Some(true) && family.failures > 0)
     }
 
+    /// Whether the last check has succeeded, over IPv4 and over IPv6.
+    pub fn confirmed(&self) -> [bool; 2] {
+        self.families.each_ref().map(|family| family.is_reachable == Some(true) && family.failures == 0)
+    }
+
     pub fn accepted(&mut self, from: IpAddr, now: Instant) {
         if !is_public(from) {
             self.private_visit = Some(now);
@@ -171,6 +176,7 @@ mod tests {
         for _ in 1..MAX_FAILURES {
             check(&mut outside, HOME, &[false], "");
             assert!(state(&outside) == (Some(true), vec![HOME.to_owned()]) && outside.is_in_doubt());
+            assert_eq!(outside.confirmed(), [false, false]);
         }
         check(&mut outside, HOME, &[false], "");
         assert_eq!(state(&outside), (Some(false), Vec::new()));

@@ -156,6 +156,11 @@ impl Addresses {
         self.outside.lock().is_reachable()
     }
 
+    /// Whether the last check of the port has succeeded, over IPv4 and over IPv6. One failure does not make a node unreachable.
+    pub fn confirmed(&self) -> [bool; 2] {
+        self.outside.lock().confirmed()
+    }
+
     /// Whether the only evidence is that the node has reached itself.
     pub fn is_only_self_checked(&self) -> bool {
         self.outside.lock().is_only_self_checked()
