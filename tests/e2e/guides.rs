@@ -26,9 +26,10 @@ const EXAMPLES: [&str; 13] = [
 ];
 /// Commands that this test does not run. They need other programs, zones, or a peer that has failed, stopped or moved
 /// its pins.
-const LEFT_OUT: [&str; 9] = [
+const LEFT_OUT: [&str; 10] = [
     "consensus-svc state export > /dev/null",
     "ctl doctor",
+    "ctl doctor --network",
     "ctl health",
     "ctl health --without second,third",
     "ctl peers rm 12D3KooWQfwS…URW4",
