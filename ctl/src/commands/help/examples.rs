@@ -24,7 +24,6 @@ const EXAMPLES: &[&str] = &[
     "ctl debug bundle --output report.tar.gz",
     "ctl diff letters@3 letters",
     "ctl doctor",
-    "ctl doctor --network",
     "ctl export <cid> --output photos.car",
     "ctl files put new.jpg photos/2026/",
     "ctl files cp photos@3/notes.txt photos/",
