@@ -57,7 +57,7 @@ async fn a_backup_shows_names_and_versions_and_takes_them_in_place_of_cids() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_restored_path_does_not_overwrite_another_and_no_link_is_followed() {
+async fn one_restored_path_does_not_overwrite_another_and_get_follows_a_link_of_the_user() {
     let cluster = TestCluster::start(1).await;
     let keeper = Keeper::new(&cluster).await;
     keeper.write("one/notes.txt", "one");
@@ -70,8 +70,7 @@ async fn one_restored_path_does_not_overwrite_another_and_no_link_is_followed() 
     keeper.ok("cmp one/notes.txt back/notes.txt").await;
 
     keeper.ok(&format!("mkdir outside; ln -s outside {one}")).await;
-    keeper.fails(&format!("ctl get {one}"), "--force").await;
-    keeper.ok(&format!("ctl get --force {one} && rmdir outside && cmp one/notes.txt {one}/notes.txt")).await;
+    keeper.ok(&format!("ctl get {one} && cmp one/notes.txt outside/notes.txt")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

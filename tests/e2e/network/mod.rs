@@ -35,6 +35,8 @@ const NETWORK: &str = "ipfs.embedded.network";
 pub async fn dht(internet: &Internet, servers: usize) -> Vec<KuboNode> {
     let mut settings =
         vec![("Routing.Type", json!("dhtserver")), ("Internal.Libp2pForceReachability", json!("public"))];
+    // By default, a server dials one node back three times a minute. A real DHT has enough servers to make up for that.
+    settings.push(("AutoNAT.Throttle", json!({"GlobalLimit": 1000, "PeerLimit": 100, "Interval": "1m"})));
     let mut nodes = vec![KuboNode::start(Some(internet.server()), &settings, None).await];
     settings.push(("Bootstrap", json!([nodes[0].address().await])));
     nodes.extend(

@@ -142,15 +142,19 @@ async fn a_token_imports_a_listed_default_key_but_replaces_none_that_has_publish
         .ctl_prints(0, &["--basic-auth", "bob:bob-password", "token", "create", "--role=pin", "--name=script"])
         .await;
     let file = tempfile::NamedTempFile::new().unwrap();
-    let import = async |label: &str| {
+    let import = async |options: &[&str]| {
         std::fs::write(file.path(), key::generate().unwrap()).unwrap();
         let path = file.path().to_str().unwrap();
-        cluster.run_ctl(0, &["--token", token.trim(), "name", "key", "import", label, path]).await.0 == 0
+        let label = key::default_label("bob");
+        let arguments = ["--token", token.trim(), "name", "key", "import", &label, path];
+        let (code, _, errors) = cluster.run_ctl(0, &[&arguments, options].concat()).await;
+        if code == 0 { Ok(()) } else { Err(errors) }
     };
     let bob = Rpc(&cluster, BOB);
     let listed = bob.default_key().await;
-    assert!(import(&key::default_label("bob")).await);
+    import(&[]).await.unwrap();
     assert_ne!(bob.default_key().await, listed);
     bob.ok("name/publish?arg=bafkqaaa").await;
-    assert!(!import(&key::default_label("bob")).await);
+    let refusal = import(&["--force"]).await.unwrap_err();
+    assert!(refusal.contains("its owner with a password"), "{refusal}");
 }
