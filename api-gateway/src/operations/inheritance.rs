@@ -126,7 +126,7 @@ impl Operations {
             return Ok(default);
         }
         let requester = user.requester();
-        let name = self.cluster.name(&request.name, false).await.ok();
+        let name = self.cluster.name(&request.name, false).await.ok().filter(|name| !name.is_only_listed);
         let is_settled = |name: &Name| {
             name.private
                 || pinned(name).any(|version| *version == *request.cid())

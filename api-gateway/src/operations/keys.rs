@@ -39,7 +39,13 @@ impl Operations {
             return Ok(keys);
         }
         let name = if user.require_own(Permission::Pin).is_ok() {
-            match self.create_key(user, key::DEFAULT, None).await {
+            let request = ConfigureName {
+                name: self.default_key(user).await?,
+                existence: Existence::MustBeNew.into(),
+                is_for_listing: true,
+                ..ConfigureName::default()
+            };
+            match self.configure_name(user, request).await {
                 Ok(name) => name,
                 // Another call may have created it. If not, the other keys are still of use.
                 Err(error) => {
@@ -122,15 +128,11 @@ impl Operations {
         };
         if let Some(name) = self.find_key(user, title).await? {
             // The caller may not know that listing the keys has created the default key.
-            let is_unused_default =
-                title == key::DEFAULT && name.has_key && key::is_unused_default(&self.name(user, &name.name).await?);
-            if is_unused_default && request.key.is_none() {
-                return Ok(name);
-            }
-            if !is_unused_default && (name.has_key || name.is_foreign) {
+            let is_only_listed = title == key::DEFAULT && name.has_key && name.is_only_listed;
+            if !is_only_listed && (name.has_key || name.is_foreign) {
                 return Err(key::exists(title));
             }
-            if request.key.is_none() {
+            if !is_only_listed && request.key.is_none() {
                 return Err(Error::rejected(format!(
                     "the key {title} was not in the backup; use key/import or key/rm"
                 )));

@@ -177,7 +177,7 @@ fn may_end_key(user: &User, name: &Name) -> Result<()> {
 
 /// A token may import the default key of its user, and listing the keys first must not take that right away.
 fn may_replace_key(user: &User, name: &Name) -> Result<()> {
-    if name.owner == user.name() && names::key::is_unused_default(name) { Ok(()) } else { may_end_key(user, name) }
+    if name.owner == user.name() && name.is_only_listed { Ok(()) } else { may_end_key(user, name) }
 }
 
 fn may_end_domains(user: &User, name: &Name) -> Result<()> {

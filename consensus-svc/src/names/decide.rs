@@ -60,7 +60,13 @@ pub fn decide(change: &Change, context: &Context) -> Result<Name> {
     }
 
     let before = name.clone();
+    if name.is_only_listed && matches!(change, Change::Publish(_) | Change::Configure(_) | Change::CommitEdit(_)) {
+        take_listed_key(&mut name, change, context);
+    }
     apply(&mut name, change, context)?;
+    if matches!(change, Change::Configure(request) if request.is_for_listing) {
+        name.is_only_listed = stored(label, context).is_none() && names::key::is_default(&name);
+    }
     if (name.ttl_seconds, name.private) != (before.ttl_seconds, before.private) && !name.removed {
         name.sequence = next_sequence(name.sequence, context.now);
     }
@@ -80,6 +86,15 @@ pub fn decide(change: &Change, context: &Context) -> Result<Name> {
         name.released.iter_mut().for_each(|released| released.since_seconds = 0);
     }
     Ok(name)
+}
+
+/// Listing the keys decides nothing but their IDs, so the name gets its privacy when it is first used.
+fn take_listed_key(name: &mut Name, change: &Change, context: &Context) {
+    name.is_only_listed = false;
+    if !matches!(change, Change::CommitEdit(_)) {
+        let stays_private = name.private && name.owner != name_of(context.requester);
+        name.private = stays_private || (context.default_privacy.is_private() && !is_for_everybody(change));
+    }
 }
 
 pub fn removes_versions(change: &Change) -> bool {
@@ -202,7 +217,7 @@ fn apply(name: &mut Name, change: &Change, context: &Context) -> Result<()> {
         }
         Change::Restore(saved) => {
             let existing = stored(label, context);
-            if existing.is_none_or(|existing| names::key::is_unused_default(existing) && existing.id != saved.id) {
+            if existing.is_none_or(|existing| existing.is_only_listed && existing.id != saved.id) {
                 let revision = existing.map_or(0, |existing| existing.revision);
                 *name = comparing_again(Name { revision, ..settings::restored(saved, context.names)? }, now);
                 name.sequence = next_sequence(saved.sequence, now);

@@ -172,7 +172,7 @@ impl Registry {
         if is_edit {
             edits::check_members(&self.cluster.state.facts())?;
         }
-        if removes_versions(change) {
+        if removes_versions(change) || matches!(change, Change::Configure(request) if request.is_for_listing) {
             let facts = self.cluster.state.facts();
             versions::check_members(&facts.settings, &facts.peers, EDITS_VERSION)?;
         }

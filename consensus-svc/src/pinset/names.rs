@@ -61,10 +61,11 @@ pub fn is_being_edited(pin: &Pin, names: &Names, now: Timestamp) -> bool {
     })
 }
 
-/// Whether a name has a field that came with edits.
+/// Whether a name has a field that came with the release of edits.
 pub fn has_edit_fields(name: &Name) -> bool {
     let mut versions = name.versions.iter().chain(&name.pending).chain(&name.previews);
     name.is_keep_chosen
+        || name.is_only_listed
         || name.purged_index > 0
         || is_tree(&name.name)
         || versions.any(|version| version.burst.is_some() || version.overlap.is_some() || version.shape.is_some())

@@ -96,24 +96,40 @@ async fn publishing_content_that_cannot_be_found_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_listed_default_key_can_be_generated_or_imported_until_it_has_published() {
+async fn only_a_default_key_that_was_merely_listed_gives_way_to_an_import() {
     let cluster = with_tenants().await;
-    for user in [ANN, BOB] {
-        let rpc = Rpc(&cluster, user);
-        let listed = rpc.default_key().await;
-        assert_eq!(rpc.ok("key/gen?arg=self").await.json()["Id"], listed);
+    let import =
+        async |rpc: &Rpc<'_>| rpc.send("key/import?arg=self", &[Part::file("key", &key::generate().unwrap())]).await;
+    let (ann, bob) = (Rpc(&cluster, ANN), Rpc(&cluster, BOB));
+    let generated = ann.default_key().await;
+    assert_eq!(ann.ok("key/gen?arg=self").await.json()["Id"], generated);
+    let listed = bob.default_key().await;
+    let imported = import(&bob).await.json()["Id"].clone();
+    assert!(imported.is_string() && imported != listed, "{imported}");
 
-        let own = key::generate().unwrap();
-        let imported = rpc.send("key/import?arg=self", &[Part::file("key", &own)]).await;
-        assert_eq!(imported.status, 200, "{}", imported.text());
-        let id = imported.json()["Id"].clone();
-        assert_ne!(id, listed);
-        assert_eq!(rpc.ok("name/publish?arg=bafkqaaa").await.json()["Name"], id);
-
-        let other = key::generate().unwrap();
-        let refused = rpc.send("key/import?arg=self", &[Part::file("key", &other)]).await.text();
+    for (rpc, id) in [(ann, generated), (bob, imported)] {
+        let refused = import(&rpc).await.text();
         assert!(refused.contains("already exists"), "{refused}");
-        assert_eq!(rpc.default_key().await, id);
+        assert_eq!(rpc.ok("name/publish?arg=bafkqaaa").await.json()["Name"], id);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listing_the_keys_does_not_decide_the_privacy_of_the_default_key() {
+    let cluster = with_tenants().await;
+    let (ann, eve) = (Rpc(&cluster, ANN), Rpc(&cluster, EVE));
+    ann.default_key().await;
+    let listed = eve.default_key().await;
+    as_ann(&cluster, 0, &["user", "set", "eve", "--default-privacy=private"], "").await;
+
+    let cid = eve.add("", 1, 100).await.unwrap();
+    assert_eq!(eve.ok(&format!("name/publish?arg={cid}")).await.json()["Name"], listed);
+    as_ann(&cluster, 0, &["files", "mkdir", "self/notes"], "").await;
+
+    for label in [key::default_label("eve"), key::DEFAULT.to_owned()] {
+        let read = Request::new("GET", &format!("/names/{label}")).header("Authorization", ANN);
+        let name = read.send(&cluster.port(0, "api.restapi")).await.unwrap().json();
+        assert_eq!(name["private"], true, "{name}");
     }
 }
 
@@ -136,7 +152,7 @@ async fn listing_the_keys_before_a_restore_does_not_cost_the_saved_default_key()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_imports_a_listed_default_key_but_replaces_none_that_has_published() {
+async fn a_token_imports_a_listed_default_key_but_replaces_no_other() {
     let cluster = with_tenants().await;
     let token = cluster
         .ctl_prints(0, &["--basic-auth", "bob:bob-password", "token", "create", "--role=pin", "--name=script"])
@@ -154,7 +170,6 @@ async fn a_token_imports_a_listed_default_key_but_replaces_none_that_has_publish
     let listed = bob.default_key().await;
     import(&[]).await.unwrap();
     assert_ne!(bob.default_key().await, listed);
-    bob.ok("name/publish?arg=bafkqaaa").await;
     let refusal = import(&["--force"]).await.unwrap_err();
     assert!(refusal.contains("its owner with a password"), "{refusal}");
 }

@@ -148,19 +148,23 @@ impl Operations {
     /// Returns the options of a name that has been created.
     async fn create_folder_name(&self, user: &User, edit: &Edit) -> Result<Option<Shape>> {
         // Nothing is created in a cluster that cannot edit it.
-        match self.rehearse_edit(user, &edit.name).await {
-            Err(error) if error.code == Code::NotFound => {}
+        let existence = match self.rehearse_edit(user, &edit.name).await {
+            Err(error) if error.code == Code::NotFound => Existence::MustBeNew,
+            Ok(name) if name.is_only_listed => Existence::MustExist,
             existing => return existing.map(|_| None),
-        }
+        };
         let request = ConfigureName {
             name: edit.name.clone(),
-            existence: Existence::MustBeNew.into(),
+            existence: existence.into(),
             private: Some(!edit.is_public),
             ..ConfigureName::default()
         };
         match self.configure_name(user, request).await {
             // Another request may have created it at the same time.
-            Err(error) => self.rehearse_edit(user, &edit.name).await.map(|_| None).map_err(|_| error),
+            Err(error) => match self.rehearse_edit(user, &edit.name).await {
+                Ok(name) if !name.is_only_listed => Ok(None),
+                Ok(_) | Err(_) => Err(error),
+            },
             Ok(_) => Ok(Some(Shape { profile: "unixfs-v1-2025".to_owned(), preserve_mtime: true, ..Shape::default() })),
         }
     }

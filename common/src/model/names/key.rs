@@ -28,14 +28,6 @@ pub fn default_label(user: &str) -> String {
     format!("{DEFAULT}-{}", hex::encode(&hash.as_ref()[..USER_HASH_BYTES]))
 }
 
-/// Whether a name is a default key and nothing more. Listing the keys in Kubo's API creates such a name, so it gives way to a
-/// key that is imported or restored.
-pub fn is_unused_default(name: &Name) -> bool {
-    let has_content = !name.versions.is_empty() || !name.released.is_empty() || super::pinned(name).next().is_some();
-    let has_purpose = !name.domains.is_empty() || name.sharing.is_some() || name.following.is_some();
-    is_default(name) && !has_content && !has_purpose
-}
-
 /// Whether a name has the label of its owner's default key, and no other key name.
 pub fn is_default(name: &Name) -> bool {
     if !name.name.starts_with(DEFAULT) || !["", DEFAULT].contains(&name.key_name.as_str()) {

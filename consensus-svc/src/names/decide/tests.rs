@@ -378,13 +378,22 @@ fn a_name_without_a_key_gets_its_own_from_a_backup() {
 }
 
 #[test]
-fn only_an_unused_default_key_gives_way_to_a_backup() {
-    let create = |label: &str| Change::Configure(ConfigureName { name: label.to_owned(), ..ConfigureName::default() });
+fn only_a_listed_default_key_gives_way_to_a_backup() {
+    let create = |label: &str, is_for_listing| {
+        Change::Configure(ConfigureName { name: label.to_owned(), is_for_listing, ..ConfigureName::default() })
+    };
     let publish =
         |label: &str| Change::Publish(PublishName { name: label.to_owned(), cid: cid(1), ..PublishName::default() });
-    for (change, gives_way) in [(create("self"), true), (publish("self"), false), (create("blog"), false)] {
+    for (changes, gives_way) in [
+        (vec![create("self", true)], true),
+        (vec![create("self", false)], false),
+        (vec![create("self", true), create("self", false)], false),
+        (vec![create("self", false), create("self", true)], false),
+        (vec![create("self", true), publish("self")], false),
+        (vec![create("blog", true)], false),
+    ] {
         let mut world = World::default();
-        let existing = world.change(change).unwrap();
+        let existing = changes.into_iter().map(|change| world.change(change).unwrap()).reduce(|_, new| new).unwrap();
         let saved = World::default().change(publish(&existing.name)).unwrap();
         let restored = world.change(Change::Restore(saved.clone())).unwrap();
         assert_eq!((restored.id, restored.revision), (if gives_way { saved.id } else { existing.id }, 1));

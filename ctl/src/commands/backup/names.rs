@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use pinfold_common::Cid;
-use pinfold_common::model::names::{key, pinned};
+use pinfold_common::model::names::pinned;
 use pinfold_proto::api::{ListNamesRequest, NameRequest, RestoreRecordsRequest};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{Name, User};
@@ -15,7 +15,7 @@ const NAMES_PER_REQUEST: usize = 20;
 
 /// The names of a backup, compared with the cluster before any pin is restored.
 pub struct SavedNames {
-    /// Those that the cluster lacks, or has without the key that the backup has, or only as an unused default key.
+    /// Those that the cluster lacks, or has without the key that the backup has, or only because its keys were listed.
     absent: Vec<Name>,
     /// The versions that stay pinned without their names, each with the label of its name.
     strays: Vec<(String, Cid)>,
@@ -46,7 +46,7 @@ impl SavedNames {
             }
             // The list has only the current version of each name.
             let now = client.names().get(NameRequest { name: name.name.clone() }).await?.into_inner();
-            if key::is_unused_default(&now) && now.id != name.id {
+            if now.is_only_listed && now.id != name.id {
                 names.absent.push(name.clone());
                 continue;
             }

@@ -64,7 +64,7 @@ async fn replace(client: &Client, encoding: Encoding, name: String, key: Vec<u8>
     let new_id = key::id(&key).ok().map(|id| id.to_bytes());
     if let Some(old) = old
         && old.has_key
-        && !key::is_unused_default(&old)
+        && !old.is_only_listed
         && Some(&old.id) != new_id.as_ref()
         && let Some(link) = text::link(&old)
     {
