@@ -9,7 +9,7 @@ use pinfold_common::size::{count, size_text};
 use pinfold_common::{Code, Error, Result};
 
 use crate::catalog::{Catalog, Located, Pack};
-use crate::deletable::deletable;
+use crate::deletable::{deletable, not_retained};
 use crate::lock::Lock;
 use crate::pack::{Packer, index_path, pack_path};
 use crate::read::{Found, read_reached};
@@ -68,14 +68,14 @@ pub async fn compact(
         unreadable_packs: 0,
     };
 
-    // Unused packs go first, because that needs no space.
     let with_spares = catalog.packs_with_reached_spares().await?;
+    let mut unused = Vec::new();
     let mut sparse = Vec::new();
     for (number, needed_bytes) in catalog.reached_bytes().await?.into_iter().enumerate() {
         let pack = &packs[number];
         match needed_bytes {
             Some(_) | None if !pack.is_fully_known => {}
-            None if !with_spares.contains(&number) => compaction.delete(number).await?,
+            None if !with_spares.contains(&number) => unused.push(number),
             None => sparse.push(Sparse { pack: number, new_bytes: 0 }),
             Some(bytes) if (bytes as f64) < pack.block_bytes as f64 * (1.0 - waste) => {
                 // The needed blocks may be the small ones, to which most of the CIDs and of the index belong.
@@ -86,8 +86,14 @@ pub async fn compact(
         }
     }
 
+    // Unused packs go first, because that needs no space.
+    let released = not_retained(target, unused.iter().map(|number| packs[*number].name.clone()).collect()).await;
+    for number in unused.iter().filter(|number| released.contains(&packs[**number].name)) {
+        compaction.delete(*number).await?;
+    }
+
     let allowed = deletable(target, sparse.iter().map(|sparse| packs[sparse.pack].name.clone()).collect()).await?;
-    let locked_packs = sparse.len() - allowed.len();
+    let locked_packs = (unused.len() - released.len()) + (sparse.len() - allowed.len());
     sparse.retain(|sparse| allowed.contains(&packs[sparse.pack].name));
     compaction.rewrite_all(catalog, sparse).await?;
 

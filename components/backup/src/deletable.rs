@@ -40,8 +40,16 @@ pub async fn deletable(target: &Target, mut packs: HashSet<String>) -> Result<Ha
         packs.retain(|pack| released.contains(pack.as_str()));
     }
 
+    Ok(not_retained(target, packs).await)
+}
+
+/// Returns those of these packs that Object Lock does not protect. Unlike [`deletable`], it writes nothing.
+pub async fn not_retained(target: &Target, packs: HashSet<String>) -> HashSet<String> {
+    if target.is_folder() {
+        return packs;
+    }
     let checks = stream::iter(packs).map(|pack| unless_retained(target.clone(), pack));
-    Ok(checks.buffer_unordered(PARALLEL_READS).filter_map(std::future::ready).collect().await)
+    checks.buffer_unordered(PARALLEL_READS).filter_map(std::future::ready).collect().await
 }
 
 /// Fails only if the whole target is out of reach.

@@ -206,6 +206,23 @@ async fn a_pack_that_cannot_be_deleted_is_not_copied() {
 }
 
 #[tokio::test]
+async fn an_unused_pack_is_freed_only_when_its_retention_has_ended() {
+    let (bucket, target) = start().await;
+    for blocks in [0..4, 4..8] {
+        let mut cluster = Cluster::default();
+        cluster.pin(blocks, 1000);
+        pushed(&target, &cluster, 7).await;
+    }
+    let newest = Retention { keep: Keep { last: Some(1), ..Keep::default() }, ..keep_all() };
+    for (until, packs, locked_packs) in [("2999-01-01T00:00:00.000Z", 2, 1), ("2001-01-01T00:00:00.000Z", 1, 0)] {
+        bucket.lock().unwrap().object_lock = Some(("x-amz-object-lock-retain-until-date", until));
+        let pruned = prune(&target, &newest, &Progress::default()).await.unwrap();
+        assert_eq!((pruned.locked_packs, pruned.freed_bytes > 0), (locked_packs, locked_packs == 0));
+        assert_eq!(bucket.lock().unwrap().packs().len(), packs);
+    }
+}
+
+#[tokio::test]
 async fn a_pack_is_rewritten_when_its_lock_has_ended() {
     let (bucket, target) = start().await;
     let kept = leave_waste(&target).await;
