@@ -2,6 +2,9 @@
 
 mod service;
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 use std::sync::atomic::Ordering;
 
@@ -173,6 +176,13 @@ async fn the_complete_ones_of_the_mutable_files_are_imported_and_the_others_name
     for path in complete {
         put(path, path.as_bytes());
     }
+    let latin = Command::new("ipfs")
+        .args(["files", "cp", "/z"])
+        .arg(OsStr::from_bytes(b"/album/caf\xe9"))
+        .env("IPFS_PATH", old.folder.path())
+        .status();
+    assert!(latin.unwrap().success());
+    ipfs(&["files", "chmod", "0750", "/album"]);
     ipfs(&["block", "rm", &absent, ipfs(&["refs", &partial]).lines().last().unwrap()]);
     let root = ipfs(&["files", "stat", "--hash", "/"]);
     let cluster = TestCluster::start(1).await;
@@ -194,6 +204,10 @@ async fn the_complete_ones_of_the_mutable_files_are_imported_and_the_others_name
         assert_eq!(cluster.ctl_prints(0, &["cat", &format!("/ipfs/{part}{path}")]).await, path);
     }
     assert_eq!(cluster.rest(0).get(&format!("/allocations/{part}")).await.json()["private"], true);
+    let saved = tempfile::tempdir().unwrap();
+    cluster.ctl_prints(0, &["get", &part, "-o", saved.path().to_str().unwrap()]).await;
+    assert_eq!(std::fs::read(saved.path().join(OsStr::from_bytes(b"album/caf\xe9"))).unwrap(), b"/z");
+    assert_eq!(saved.path().join("album").metadata().unwrap().mode() & 0o777, 0o750);
 }
 
 // guarantees: M2

@@ -31,7 +31,7 @@ struct Key {
 
 /// `None` if there are no mutable files.
 async fn root_of_files(kubo: &Kubo) -> Result<Option<Root>, String> {
-    Ok(Some(kubo.json::<Root>("files/stat?arg=/").await?).filter(|root| root.blocks > 0))
+    Ok(Some(kubo.rpc.json::<Root>("files/stat?arg=/").await?).filter(|root| root.blocks > 0))
 }
 
 /// Lets the root of the mutable files be imported like a pin.
@@ -62,7 +62,7 @@ async fn note_on_files(kubo: &Kubo) -> Option<String> {
 }
 
 async fn note_on_keys(kubo: &Kubo) -> Option<String> {
-    let names = match kubo.json::<Keys>("key/list").await {
+    let names = match kubo.rpc.json::<Keys>("key/list").await {
         Ok(Keys { keys }) => {
             let mut names: Vec<String> = keys.iter().map(|key| one_line(&key.name)).collect();
             if names.len() > MAX_SHOWN_KEYS {

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use ipfs_unixfs::{Attributes, Block, CidFormat, DirectoryEntries};
+use ipfs_unixfs::{Attributes, Block, CidFormat, DirectoryEntries, Link};
 use pinfold_common::Cid;
 
 use super::kubo::Kubo;
-use super::mutable_files::{self, INCOMPLETE};
+use super::mutable_files::{self, Folder, INCOMPLETE};
 use crate::client::{Failure, Outcome};
 use crate::output::{self, one_line};
 
@@ -38,8 +39,8 @@ enum State {
     Complete {
         dag_bytes: u64,
     },
-    /// A folder that may be incomplete, with its entries.
-    Folder(Vec<(String, Cid)>),
+    /// A folder that may be incomplete.
+    Folder(Folder),
     Incomplete {
         reason: String,
     },
@@ -48,34 +49,34 @@ enum State {
 /// Returns the new root with its content, and prints the path of each entry that is left out.
 pub async fn find(kubo: &Kubo, root: &Cid) -> Outcome<(Cid, CompletePart)> {
     let mut part = CompletePart::default();
-    let entries = mutable_files::entries(kubo, root).await?;
-    let rebuilt = part.rebuild(kubo, "", entries).await?;
+    let top = mutable_files::folder(kubo, root).await?;
+    let rebuilt = part.rebuild(kubo, "", top).await?;
     Ok((rebuilt.cid, part))
 }
 
 impl CompletePart {
-    async fn rebuild(&mut self, kubo: &Kubo, folder: &str, entries: Vec<(String, Cid)>) -> Outcome<Target> {
-        let states = stream::iter(entries).map(|(name, cid)| async move { (name, cid, examine(kubo, &cid).await) });
+    async fn rebuild(&mut self, kubo: &Kubo, place: &str, folder: Folder) -> Outcome<Target> {
+        let states = stream::iter(folder.entries)
+            .map(|Link { name, cid, .. }| async move { (name, cid, examine(kubo, &cid).await) });
         // Requests that waited while a subfolder is rebuilt would time out.
         let states: Vec<_> = states.buffered(PARALLEL_ENTRIES).collect().await;
         let mut kept = BTreeMap::new();
         for (name, cid, state) in states {
-            let path = format!("{folder}/{name}");
+            let path = format!("{place}/{}", String::from_utf8_lossy(&name));
             match state {
-                // Kubo's API replaces the bytes that are not UTF-8.
                 _ if kept.contains_key(&name) => self.leave_out(&path, "another entry has the same name"),
                 State::Complete { dag_bytes } => {
                     self.entries.insert(cid);
                     kept.insert(name, Target { cid, dag_bytes });
                 }
-                State::Folder(entries) if path.matches('/').count() <= MAX_DEPTH => {
-                    kept.insert(name, Box::pin(self.rebuild(kubo, &path, entries)).await?);
+                State::Folder(inner) if path.matches('/').count() <= MAX_DEPTH => {
+                    kept.insert(name, Box::pin(self.rebuild(kubo, &path, inner)).await?);
                 }
                 State::Folder(_) => self.leave_out(&path, "this folder is incomplete, and too deeply nested"),
                 State::Incomplete { reason } => self.leave_out(&path, &reason),
             }
         }
-        self.add_folder(kept)
+        self.add_folder(kept, folder.attributes)
     }
 
     fn leave_out(&mut self, path: &str, reason: &str) {
@@ -83,14 +84,14 @@ impl CompletePart {
         output::note(format_args!("left out {}: {reason}", one_line(path)));
     }
 
-    fn add_folder(&mut self, entries: BTreeMap<String, Target>) -> Outcome<Target> {
+    fn add_folder(&mut self, entries: BTreeMap<Bytes, Target>, attributes: Attributes) -> Outcome<Target> {
         let failed = |error: String| Failure::local("rebuilding a folder of the mutable files", error);
         let mut folder = DirectoryEntries::default();
         for (name, Target { cid, dag_bytes }) in entries {
             folder.push(name, &cid.to_bytes(), dag_bytes);
         }
         let mut root = None;
-        for built in folder.into_blocks(CidFormat::V1, Attributes::default()) {
+        for built in folder.into_blocks(CidFormat::V1, attributes) {
             let (block, node) = built.map_err(|error| failed(error.to_string()))?;
             self.folders.push(block);
             root = Some(Target { cid: node.cid, dag_bytes: node.dag_bytes });
@@ -107,11 +108,8 @@ async fn examine(kubo: &Kubo, cid: &Cid) -> State {
         // Kubo may need too long to check a large folder as a whole.
         Err(failure) => Some(failure),
     };
-    let listed = mutable_files::entries(kubo, cid).await;
-    match (listed, failure) {
-        (Ok(entries), None) => State::Folder(entries),
-        // The blocks of a file have no names.
-        (Ok(entries), Some(_)) if entries.iter().any(|(name, _)| !name.is_empty()) => State::Folder(entries),
-        (_, Some(failure)) | (Err(failure), None) => State::Incomplete { reason: failure.to_string() },
+    match mutable_files::folder(kubo, cid).await {
+        Ok(folder) => State::Folder(folder),
+        Err(unlisted) => State::Incomplete { reason: failure.unwrap_or(unlisted).to_string() },
     }
 }

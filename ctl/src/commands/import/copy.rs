@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use ipfs_unixfs::car::{CarReader, writer};
-use ipfs_unixfs::{Block, MAX_BLOCK_BYTES, is_identity};
+use ipfs_unixfs::{Block, is_identity};
 use pinfold_client::upload::send_and_receive;
 use pinfold_common::Cid;
 use pinfold_common::model::pin::PinMode;
@@ -113,31 +113,23 @@ async fn run_upload(client: &Client, write: impl AsyncFnOnce(&Sender) -> Outcome
 }
 
 async fn send(kubo: &Kubo, root: &Cid, mode: PinMode, options: api::AddOptions, sender: &Sender) -> Outcome {
-    let is_direct = mode == PinMode::Direct;
-    let body = if is_direct { kubo.block(root).await } else { kubo.export(root).await };
-    let mut body = body.map_err(unreadable)?;
-    begin(sender, root, options).await?;
-    if !is_direct {
-        while let Some(data) = body.next().await.map_err(unreadable)? {
-            send_data(sender, data).await?;
-        }
-        return Ok(());
+    if mode == PinMode::Direct {
+        let data = kubo.rpc.block(root).await.map_err(unreadable)?;
+        begin(sender, root, options).await?;
+        return send_data(sender, writer::encode(root, &[Block { cid: *root, data }]).into()).await;
     }
 
-    let mut block = Vec::new();
+    let mut body = kubo.rpc.export(root).await.map_err(unreadable)?;
+    begin(sender, root, options).await?;
     while let Some(data) = body.next().await.map_err(unreadable)? {
-        if block.len() > MAX_BLOCK_BYTES {
-            return Err(unreadable("the block is too large"));
-        }
-        block.extend_from_slice(&data);
+        send_data(sender, data).await?;
     }
-    let car = writer::encode(root, &[Block { cid: *root, data: block.into() }]);
-    send_data(sender, car.into()).await
+    Ok(())
 }
 
 /// Appends the blocks of a DAG to the CAR file of an upload. A CAR file of their own would make their root a pin.
 async fn send_blocks(kubo: &Kubo, root: &Cid, sender: &Sender) -> Outcome {
-    let mut body = kubo.export(root).await.map_err(unreadable)?;
+    let mut body = kubo.rpc.export(root).await.map_err(unreadable)?;
     let mut reader = CarReader::default();
     while let Some(data) = body.next().await.map_err(unreadable)? {
         reader.feed(&data);

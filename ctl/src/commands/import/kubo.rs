@@ -4,10 +4,12 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use pinfold_common::Cid;
+use ipfs_unixfs::content::BlockSource;
+use ipfs_unixfs::{MAX_BLOCK_BYTES, Verified};
 use pinfold_common::error::root_cause;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::server_address::ServerAddress;
+use pinfold_common::{Cid, Error};
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -22,9 +24,14 @@ const MAX_LINE_BYTES: usize = 1024 * 1024;
 /// HTTP trailer in which Kubo reports an error that occurred after the response had begun.
 const STREAM_ERROR: &str = "x-stream-error";
 
-pub struct Kubo {
+#[derive(Clone)]
+pub struct Rpc {
     client: reqwest::Client,
     server: ServerAddress,
+}
+
+pub struct Kubo {
+    pub rpc: Rpc,
     /// Addresses at which the cluster can fetch content from the node.
     addresses: Vec<String>,
     /// The pin modes that are still to be listed, the next one last.
@@ -91,32 +98,7 @@ fn failed(error: impl ToString) -> Failure {
     Failure::local("listing the pins of Kubo", error)
 }
 
-impl Kubo {
-    /// Connects to the RPC API at a multiaddress, `host:port` or a URL.
-    pub async fn connect(address: &str, token_file: Option<&Path>) -> Outcome<Kubo> {
-        let mut server = ServerAddress::parse(address, DEFAULT_PORT)
-            .map_err(|error| Failure::local("reading the address", error))?;
-        server.path = server.path.trim_end_matches("/api/v0").to_owned();
-        let client = http::client(&server, token_file)?;
-        let mut kubo = Kubo {
-            client,
-            server,
-            addresses: Vec::new(),
-            modes: vec![PinMode::Direct, PinMode::Recursive],
-            running: None,
-            added: None,
-            id: String::new(),
-            files: None,
-        };
-        let identity: Identity = kubo.json("id").await.map_err(failed)?;
-        kubo.id = identity.id;
-        kubo.addresses = identity.addresses.unwrap_or_default();
-        // Put loopback addresses last. IPFS nodes try only the first few addresses, and loopback addresses work only on
-        // this machine.
-        kubo.addresses.sort_by_key(|text| text.starts_with("/ip4/127.") || text.starts_with("/ip6/::1/"));
-        Ok(kubo)
-    }
-
+impl Rpc {
     async fn call(&self, command: &str) -> Result<reqwest::Response, String> {
         let server = &self.server;
         let url = format!("{}/api/v0/{command}", server.url());
@@ -140,6 +122,61 @@ impl Kubo {
         self.call(command).await?.json().await.map_err(|error| root_cause(&error).to_string())
     }
 
+    async fn stream(&self, command: &str) -> Result<Body, String> {
+        let answer: ::http::Response<reqwest::Body> = self.call(command).await?.into();
+        Ok(Body(answer.into_body()))
+    }
+
+    /// Reads a whole DAG as a CAR file. Kubo does not search the network for blocks that it lacks.
+    pub async fn export(&self, root: &Cid) -> Result<Body, String> {
+        self.stream(&format!("dag/export?arg={root}&offline=true&progress=false")).await
+    }
+
+    pub async fn block(&self, cid: &Cid) -> Result<Bytes, String> {
+        let mut body = self.stream(&format!("block/get?arg={cid}&offline=true")).await?;
+        let mut block = BytesMut::new();
+        while let Some(data) = body.next().await? {
+            if block.len() > MAX_BLOCK_BYTES {
+                return Err("the block is too large".to_owned());
+            }
+            block.extend_from_slice(&data);
+        }
+        Ok(block.freeze())
+    }
+}
+
+impl BlockSource for Rpc {
+    async fn blocks(&self, cids: Vec<Cid>) -> pinfold_common::Result<Vec<Verified>> {
+        let data = self.block(&cids[0]).await.map_err(Error::unavailable)?;
+        Ok(vec![Verified::check(cids[0], data)?])
+    }
+}
+
+impl Kubo {
+    /// Connects to the RPC API at a multiaddress, `host:port` or a URL.
+    pub async fn connect(address: &str, token_file: Option<&Path>) -> Outcome<Kubo> {
+        let mut server = ServerAddress::parse(address, DEFAULT_PORT)
+            .map_err(|error| Failure::local("reading the address", error))?;
+        server.path = server.path.trim_end_matches("/api/v0").to_owned();
+        let client = http::client(&server, token_file)?;
+        let mut kubo = Kubo {
+            rpc: Rpc { client, server },
+            addresses: Vec::new(),
+            modes: vec![PinMode::Direct, PinMode::Recursive],
+            running: None,
+            added: None,
+            id: String::new(),
+            files: None,
+        };
+        let identity: Identity = kubo.rpc.json("id").await.map_err(failed)?;
+        kubo.id = identity.id;
+        kubo.addresses = identity.addresses.unwrap_or_default();
+        // Put loopback addresses last. IPFS nodes try only the first few addresses, and loopback addresses work only on
+        // this machine.
+        kubo.addresses.sort_by_key(|text| text.starts_with("/ip4/127.") || text.starts_with("/ip6/::1/"));
+        Ok(kubo)
+    }
+
     /// Lists the root of the mutable files as if the node had pinned it.
     pub fn add_files(&mut self, cid: String) {
         self.files = Some(cid.clone());
@@ -152,20 +189,6 @@ impl Kubo {
         self.modes.is_empty() && self.added.is_none()
     }
 
-    async fn stream(&self, command: &str) -> Result<Body, String> {
-        let answer: ::http::Response<reqwest::Body> = self.call(command).await?.into();
-        Ok(Body(answer.into_body()))
-    }
-
-    /// Reads a whole DAG as a CAR file. Kubo does not search the network for blocks that it lacks.
-    pub async fn export(&self, root: &Cid) -> Result<Body, String> {
-        self.stream(&format!("dag/export?arg={root}&offline=true&progress=false")).await
-    }
-
-    pub async fn block(&self, cid: &Cid) -> Result<Body, String> {
-        self.stream(&format!("block/get?arg={cid}&offline=true")).await
-    }
-
     /// Returns the next pins: first the recursive ones, then the direct ones.
     pub async fn next_page(&mut self) -> Outcome<Option<Vec<Found>>> {
         loop {
@@ -176,8 +199,11 @@ impl Kubo {
                 }
             }
             let Some(mode) = self.modes.pop() else { return Ok(self.added.take().map(|pin| vec![pin])) };
-            let body =
-                self.stream(&format!("pin/ls?type={}&stream=true&names=true", mode.name())).await.map_err(failed)?;
+            let body = self
+                .rpc
+                .stream(&format!("pin/ls?type={}&stream=true&names=true", mode.name()))
+                .await
+                .map_err(failed)?;
             self.running = Some(Lines { mode, body, received: BytesMut::new() });
         }
     }

@@ -1,5 +1,8 @@
 //! Looks at the mutable files of a Kubo node. Kubo may have only parts of them, because its `files cp` fetches nothing.
 
+use futures::TryStreamExt as _;
+use ipfs_unixfs::content::{list, load};
+use ipfs_unixfs::{Attributes, Entity, Link};
 use pinfold_common::Cid;
 use pinfold_common::ids::parse_cid;
 use serde::Deserialize;
@@ -27,40 +30,25 @@ impl Stat {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Listing {
-    objects: Vec<Object>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Object {
-    links: Vec<Link>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Link {
-    name: String,
-    hash: String,
+pub struct Folder {
+    pub entries: Vec<Link>,
+    pub attributes: Attributes,
 }
 
 pub async fn root(kubo: &Kubo) -> Outcome<Cid> {
-    let root: Stat = kubo.json("files/stat?arg=/").await.map_err(unreadable)?;
+    let root: Stat = kubo.rpc.json("files/stat?arg=/").await.map_err(unreadable)?;
     parse_cid(&root.hash).map_err(unreadable)
 }
 
 pub async fn stat(kubo: &Kubo, cid: &Cid) -> Outcome<Stat> {
-    kubo.json(&format!("files/stat?arg=/ipfs/{cid}&with-local=true&offline=true")).await.map_err(unreadable)
+    kubo.rpc.json(&format!("files/stat?arg=/ipfs/{cid}&with-local=true&offline=true")).await.map_err(unreadable)
 }
 
-/// The names and CIDs in a folder.
-pub async fn entries(kubo: &Kubo, folder: &Cid) -> Outcome<Vec<(String, Cid)>> {
-    let call = format!("ls?arg={folder}&resolve-type=false&size=false&offline=true");
-    let listing: Listing = kubo.json(&call).await.map_err(unreadable)?;
-    let links = listing.objects.into_iter().flat_map(|object| object.links);
-    links.map(|Link { name, hash }| Ok((name, parse_cid(&hash).map_err(unreadable)?))).collect()
+/// Reads the blocks of a folder, because Kubo's `ls` replaces the bytes in names that are not UTF-8.
+pub async fn folder(kubo: &Kubo, cid: &Cid) -> Outcome<Folder> {
+    let Entity { kind, attributes, .. } = load(&kubo.rpc, cid).await.map_err(unreadable)?;
+    let entries = list(kubo.rpc.clone(), kind).try_collect().await.map_err(unreadable)?;
+    Ok(Folder { entries, attributes })
 }
 
 fn unreadable(error: impl ToString) -> Failure {

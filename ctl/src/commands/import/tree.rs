@@ -1,6 +1,7 @@
 //! Copies the mutable files of a Kubo node into the user's tree. Each complete file or folder is one upload and one edit.
 
 use futures::{StreamExt as _, stream};
+use ipfs_unixfs::Link;
 use pinfold_client::Edit;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::{Cid, Code};
@@ -23,7 +24,7 @@ enum Step {
     /// A file of which Kubo has only a part.
     Incomplete,
     /// A folder of which not all entries can be copied. These are its entries, with their paths.
-    Opened(Vec<(String, Cid)>),
+    Opened(Vec<(Vec<u8>, Cid)>),
 }
 
 struct Copier<'a> {
@@ -47,7 +48,7 @@ pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
     }
     let copier = Copier { client, kubo, target };
 
-    let mut pending = vec![(String::new(), root)];
+    let mut pending = vec![(Vec::new(), root)];
     let (mut copied_bytes, mut left_out) = (0, 0_u64);
     while !pending.is_empty() {
         let copier = &copier;
@@ -55,6 +56,7 @@ pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
             .map(|(path, cid)| async move { (copier.copy(&path, &cid).await, path) });
         let mut steps = steps.buffered(PARALLEL_ENTRIES);
         while let Some((step, path)) = steps.next().await {
+            let path = String::from_utf8_lossy(&path);
             match step {
                 Ok(Step::Copied { bytes }) => copied_bytes += bytes,
                 Ok(Step::Opened(entries)) => pending.extend(entries),
@@ -79,7 +81,7 @@ pub async fn fill(client: &Client, kubo: &Kubo, run: Run) -> Outcome {
 }
 
 impl Copier<'_> {
-    async fn put(&self, path: &str, cid: &Cid) -> Outcome {
+    async fn put(&self, path: &[u8], cid: &Cid) -> Outcome {
         let Some((label, options)) = &self.target else { return Ok(()) };
         if !ipfs_unixfs::is_identity(cid) {
             upload(self.client, self.kubo, cid, PinMode::Recursive, options.clone()).await?;
@@ -87,7 +89,7 @@ impl Copier<'_> {
         self.client.edit(Edit::of(label).put(cid, path)).await.map(drop)
     }
 
-    async fn copy(&self, path: &str, cid: &Cid) -> Outcome<Step> {
+    async fn copy(&self, path: &[u8], cid: &Cid) -> Outcome<Step> {
         let stat = mutable_files::stat(self.kubo, cid).await?;
         let is_folder = stat.is_folder();
         if stat.local {
@@ -101,11 +103,12 @@ impl Copier<'_> {
             return Ok(Step::Incomplete);
         }
 
-        let entries = mutable_files::entries(self.kubo, cid).await?;
+        let entries = mutable_files::folder(self.kubo, cid).await?.entries;
         if let Some((label, _)) = &self.target {
             self.client.edit(Edit::of(label).make_folder(path)).await?;
         }
-        let with_path = |(name, cid)| (if path.is_empty() { name } else { format!("{path}/{name}") }, cid);
+        let with_path =
+            |Link { name, cid, .. }| (if path.is_empty() { name.to_vec() } else { [path, b"/", &name].concat() }, cid);
         Ok(Step::Opened(entries.into_iter().map(with_path).collect()))
     }
 }
