@@ -82,4 +82,23 @@ async fn restored_folders_with_the_same_name_are_merged() {
     keeper.ok("ctl add -r --wait one && ctl add -r --wait two && ctl backup push target").await;
     keeper.ok("ctl backup restore target one/photos two/photos --to back").await;
     keeper.ok("cmp one/photos/a back/photos/a && cmp two/photos/b back/photos/b").await;
+
+    let forced = "ctl backup restore target one/photos two/photos --to back --force";
+    keeper.ok(&format!("echo old | tee back/photos/a back/photos/b && {forced}")).await;
+    keeper.ok("cmp one/photos/a back/photos/a && cmp two/photos/b back/photos/b").await;
+
+    keeper.write("three/photos/a", "other");
+    keeper.ok("ctl add -r --wait three && ctl backup push target").await;
+    keeper.fails(&forced.replace("two", "three"), "cannot save back/photos/a").await;
+    keeper.ok("cmp one/photos/a back/photos/a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mistyped_path_is_not_blamed_on_the_backup() {
+    let cluster = TestCluster::start(1).await;
+    let keeper = Keeper::new(&cluster).await;
+    keeper.write("one/notes", "one");
+    keeper.ok("ctl add -r --wait one && ctl backup push target").await;
+    let said = keeper.ok("! ctl backup restore target one/ntoes one/notes/below --to back 2>&1").await.out;
+    assert!(said.contains("ntoes") && !said.contains("verify"), "{said}");
 }

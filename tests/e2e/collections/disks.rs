@@ -58,6 +58,11 @@ async fn exfat_gets_all_that_it_can_take_and_the_rest_is_named() {
         keeper.ok("rm -r disk/d").await;
     }
 
+    // This name is not taken for that of the folder with the incomplete files.
+    keeper.write("upper/a", "a");
+    keeper.write("upper/.CTL-GET", "upper");
+    keeper.ok("ctl get $(ctl add -rHQ --wait upper) -o disk/upper && diff -r upper disk/upper").await;
+
     // The earlier spelling of a renamed file is no twin.
     keeper.ok("mkdir old new; echo 1 > old/readme; echo 2 > new/README").await;
     keeper.ok("ctl get $(ctl add -rQ --wait old) -o disk/renamed").await;

@@ -15,7 +15,7 @@ use super::disk::{Conflict, create_folder, failed};
 use super::names::entry_name;
 use super::parts::Parts;
 use super::path::ContentPath;
-use super::places::Place;
+use super::places::{Merged, Place};
 use super::save::{AfterFailure, Links, Saved, Saver};
 use crate::connection::Client;
 use crate::failure::{Failure, Outcome};
@@ -32,6 +32,7 @@ impl Client {
             path,
             name: None,
             output: Output::Folder(folder.into()),
+            merged: None,
             conflict: Conflict::Refuse,
             links: Links::Inside,
             after_failure: AfterFailure::Stop,
@@ -65,6 +66,8 @@ pub struct Download<'a, S> {
     /// What the content is saved as, if not as the last part of its path.
     pub name: Option<String>,
     pub output: Output,
+    /// Set if other downloads of the same command go into the same folder.
+    pub merged: Option<&'a Merged>,
     pub conflict: Conflict,
     pub links: Links,
     pub after_failure: AfterFailure,
@@ -75,7 +78,7 @@ pub struct Download<'a, S> {
 impl<S: BlockSource> Download<'_, S> {
     /// `entity` is the content of `cid`. Returns where it has been saved.
     pub async fn run(self, cid: Cid, entity: Entity, progress: &dyn Progress) -> Outcome<(PathBuf, Saved)> {
-        let Download { blocks, path, name, output, conflict, links, after_failure, explain } = self;
+        let Download { blocks, path, name, output, merged, conflict, links, after_failure, explain } = self;
         let name = name.map_or_else(|| file_name(path, &cid), Ok)?;
         let is_folder = match &entity.kind {
             EntityKind::Directory(_) | EntityKind::Shard(_) => true,
@@ -105,12 +108,12 @@ impl<S: BlockSource> Download<'_, S> {
                 (folder, is_new)
             }
         };
-        let parts = Parts::choose(&top, &blocks, cid, (!is_folder).then_some(&name)).await;
         let saver = Saver {
             blocks,
             path,
             top: top.clone(),
-            parts,
+            parts: Parts::new(&top, cid),
+            merged: merged.map(|merged| (merged, cid)),
             conflict,
             links,
             after_failure: if is_folder { after_failure } else { AfterFailure::Stop },

@@ -21,8 +21,11 @@ pub enum Conflict {
 
 impl Conflict {
     /// Fails unless what exists may be replaced.
-    pub(super) fn check(self, what_exists: &str) -> io::Result<()> {
+    pub(super) fn check(self, place: &Place, what_exists: &str) -> io::Result<()> {
         match self {
+            _ if place.is_shared => {
+                Err(io::Error::other("another of the given folders has other content here; save it in another folder"))
+            }
             Conflict::Replace => Ok(()),
             Conflict::Refuse => {
                 Err(io::Error::other(format!("{what_exists}; use --force to replace it, or save into another folder")))
@@ -37,7 +40,8 @@ pub fn create_folder(place: &Place, conflict: Conflict) -> io::Result<()> {
         if earlier.is_dir() {
             return Ok(());
         }
-        conflict.check(if earlier.is_symlink() { "this is a link, not a folder" } else { "this is not a folder" })?;
+        conflict
+            .check(place, if earlier.is_symlink() { "this is a link, not a folder" } else { "this is not a folder" })?;
         std::fs::remove_file(&place.path)?;
     }
     std::fs::create_dir(&place.path)

@@ -25,7 +25,7 @@ pub use self::{
     blocks::{ClusterBlocks, explain, resolve},
     destination::{Download, Output, expected_bytes, file_name},
     disk::Conflict,
-    places::Place,
+    places::{Merged, Place},
     save::{AfterFailure, Links},
     verify::{is_leaf_with, verified_bytes},
 };

@@ -1,13 +1,15 @@
 //! Keeps the entries of a folder from overwriting each other. Many file systems take different names for the same file,
 //! such as `IMG.JPG` and `img.jpg`. Their inode numbers do not show that, so the names in the folder decide.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use icu_normalizer::DecomposingNormalizerBorrowed;
+use pinfold_base::Cid;
 
 const TAKEN: &str = "another entry or another program has taken this name, or one that this file system does not tell \
     from it, for example in other case; save this entry in another folder";
@@ -18,12 +20,26 @@ pub struct Place {
     pub path: PathBuf,
     /// Whether something was at the path before the download, and belongs to no other entry.
     has_earlier: bool,
+    /// Whether another download of the same command has an entry there.
+    pub(super) is_shared: bool,
+}
+
+/// The paths of several downloads into one folder, each with the content that has had an entry there first.
+#[derive(Default)]
+pub struct Merged(Mutex<HashMap<String, Cid>>);
+
+impl Merged {
+    pub(super) fn claim(&self, place: &mut Place, root: Cid) {
+        let mut paths = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let path: Vec<String> = place.path.iter().map(folded).collect();
+        place.is_shared = *paths.entry(path.join("/")).or_insert(root) != root;
+    }
 }
 
 impl Place {
     /// The place of the only entry that is saved in its folder.
     pub fn alone(path: PathBuf) -> Place {
-        Place { has_earlier: path.symlink_metadata().is_ok(), path }
+        Place { has_earlier: path.symlink_metadata().is_ok(), is_shared: false, path }
     }
 
     /// The places of entries with these names. Call this before any of them is saved.
@@ -33,7 +49,7 @@ impl Place {
         let claims = claims(listing.map(|entry| entry.file_name()).collect(), names);
         let place = |(name, has_claim): (&&OsStr, bool)| {
             let path = folder.join(name);
-            Place { has_earlier: has_claim && path.symlink_metadata().is_ok(), path }
+            Place { has_earlier: has_claim && path.symlink_metadata().is_ok(), is_shared: false, path }
         };
         names.iter().zip(claims).map(place).collect()
     }
@@ -68,7 +84,7 @@ fn claims(mut on_disk: HashSet<OsString>, names: &[&OsStr]) -> Vec<bool> {
 }
 
 /// Removes the differences that some file systems ignore: case, the encoding of accents, and final dots and spaces.
-fn folded(name: &OsStr) -> String {
+pub(super) fn folded(name: &OsStr) -> String {
     let caseless = name.to_string_lossy().trim_end_matches(['.', ' ']).to_lowercase().to_uppercase();
     DecomposingNormalizerBorrowed::new_nfd().normalize(&caseless).into_owned()
 }

@@ -18,11 +18,11 @@ use pinfold_proto::phrases::OUT_OF_REACH;
 use tokio::sync::Semaphore;
 
 use super::attributes::{OpenFolders, restore};
-use super::disk::{Conflict, create_folder, create_link, failed, install};
+use super::disk::{Conflict, create_folder, failed, install};
 use super::names::{entry_name, stays_inside};
 use super::parts::Parts;
 use super::path::ContentPath;
-use super::places::Place;
+use super::places::{Merged, Place};
 use super::verify::{is_leaf_with, verified_bytes};
 use crate::failure::{Failure, Outcome};
 use crate::progress::Progress;
@@ -62,6 +62,8 @@ pub struct Saver<'a, S> {
     /// The destination folder.
     pub top: PathBuf,
     pub parts: Parts,
+    /// The other downloads into this folder, and the CID of this one.
+    pub merged: Option<(&'a Merged, Cid)>,
     pub conflict: Conflict,
     pub links: Links,
     pub after_failure: AfterFailure,
@@ -151,6 +153,7 @@ impl<S: BlockSource> Saver<'_, S> {
     /// Saves a file or a symlink in the destination folder.
     pub async fn save_file_as(&self, name: &str, cid: &Cid, entity: Entity) -> Outcome<Saved> {
         let mut saved = Saved::default();
+        self.parts.avoid([OsStr::new(name)]);
         let place = Place::alone(self.top.join(self.checked_name(&self.top, name.as_bytes())?));
         self.open_folders.unlock(&self.top, Attributes::default(), self.conflict);
         self.save_entity(place, cid, entity, &mut saved).await?;
@@ -200,6 +203,9 @@ impl<S: BlockSource> Saver<'_, S> {
 
     /// Leaves out the entries whose names cannot be used.
     fn place_entries(&self, folder: &Path, entries: Vec<Link>, saved: &mut Saved) -> Outcome<Vec<(Place, Link)>> {
+        if folder == self.top {
+            self.parts.avoid(entries.iter().map(|entry| OsStr::from_bytes(&entry.name)));
+        }
         let mut usable = Vec::with_capacity(entries.len());
         for entry in entries {
             match self.checked_name(folder, &entry.name) {
@@ -208,7 +214,11 @@ impl<S: BlockSource> Saver<'_, S> {
             }
         }
         let names: Vec<&OsStr> = usable.iter().map(|entry| OsStr::from_bytes(&entry.name)).collect();
-        Ok(Place::all_in(folder, &names).into_iter().zip(usable).collect())
+        let mut places = Place::all_in(folder, &names);
+        if let Some((merged, root)) = self.merged {
+            places.iter_mut().for_each(|place| merged.claim(place, root));
+        }
+        Ok(places.into_iter().zip(usable).collect())
     }
 
     /// Unlike [`list`], goes on after a node of a sharded folder that cannot be read.
@@ -313,7 +323,7 @@ impl<S: BlockSource> Saver<'_, S> {
 
     /// Fails if the name of an entry could lead out of its folder.
     fn checked_name<'n>(&self, folder: &Path, name: &'n [u8]) -> Outcome<&'n OsStr> {
-        entry_name(name).filter(|name| folder.join(name) != self.parts.folder).ok_or_else(|| {
+        entry_name(name).filter(|name| folder.join(name) != self.parts.folder()).ok_or_else(|| {
             let name = String::from_utf8_lossy(name);
             let why = format!("the name {name:?} cannot be used for a file; `ctl export` saves the content as it is");
             Failure::local(format!("saving {}", folder.display()), why)
@@ -364,7 +374,7 @@ impl<S: BlockSource> Saver<'_, S> {
                 self.progress.advance(size);
                 return Ok(());
             }
-            self.conflict.check(OTHER_CONTENT)?;
+            self.conflict.check(place, OTHER_CONTENT)?;
         }
 
         // The file stays open, and thus locked, until it is in its place.
@@ -412,11 +422,10 @@ impl<S: BlockSource> Saver<'_, S> {
                 self.update_attributes(&place.path, *attributes);
                 return Ok(());
             }
-            self.conflict.check(OTHER_CONTENT)?;
+            self.conflict.check(place, OTHER_CONTENT)?;
         }
         // What the link replaces stays if the file system has no links.
-        let part = self.parts.prepare(&place.path, cid)?;
-        create_link(&part, target)?;
+        let part = self.parts.link(&place.path, cid, target)?;
         self.install(&part, place, *attributes)
     }
 

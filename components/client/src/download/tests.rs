@@ -104,6 +104,7 @@ impl Bench {
             path: &cid.into(),
             name: Some("top".to_owned()),
             output: Output::Inside(self.disk.path().to_owned()),
+            merged: None,
             conflict,
             links,
             after_failure: AfterFailure::Skip,
@@ -291,7 +292,7 @@ async fn a_file_that_another_download_is_saving_is_left_to_it() {
     let file = bench.file("new", None);
     let root = bench.folder(&[("file", file)], None);
     std::fs::create_dir(bench.path("top")).unwrap();
-    let other = parts::Parts::choose(&bench.path("top"), &bench.blocks, root, None).await;
+    let other = parts::Parts::new(&bench.path("top"), root);
     let (part, open_file) = other.open(&bench.path("top/file"), &file).unwrap();
 
     for mode in [0o644, 0o444] {
@@ -306,28 +307,31 @@ async fn a_file_that_another_download_is_saving_is_left_to_it() {
     assert_eq!(bench.listing("top"), "file=new");
 }
 
-#[tokio::test]
-async fn a_download_goes_on_if_another_one_removes_the_folder_of_incomplete_files() {
+#[test]
+fn a_download_goes_on_if_another_one_removes_the_folder_of_incomplete_files() {
     let bench = Bench::new();
     let file = bench.file("new", None);
-    let parts = parts::Parts::choose(bench.disk.path(), &bench.blocks, file, Some("file")).await;
-    for _ in 0..200 {
+    let parts = parts::Parts::new(bench.disk.path(), file);
+    for round in 0..400 {
         let start = Barrier::new(2);
         let has_ended = AtomicBool::new(false);
         let opened = std::thread::scope(|scope| {
             let remover = scope.spawn(|| {
                 start.wait();
-                while std::fs::remove_dir(&parts.folder).is_err() && !has_ended.load(Ordering::Relaxed) {
+                while std::fs::remove_dir(parts.folder()).is_err() && !has_ended.load(Ordering::Relaxed) {
                     std::thread::yield_now();
                 }
             });
             start.wait();
-            let opened = parts.open(&bench.path("file"), &file);
+            let opened = match round % 2 {
+                0 => parts.open(&bench.path("file"), &file).map(|(part, _)| part),
+                _ => parts.link(&bench.path("link"), &file, Path::new("file")),
+            };
             has_ended.store(true, Ordering::Relaxed);
             remover.join().unwrap();
             opened
         });
-        std::fs::remove_file(opened.unwrap().0).unwrap();
+        std::fs::remove_file(opened.unwrap()).unwrap();
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use ipfs_unixfs::content::{self, ReadError};
 use ipfs_unixfs::{Entity, EntityKind};
 use pinfold_backup::{Snapshot, Target, TargetBlocks};
-use pinfold_client::download::{AfterFailure, Conflict, Download, Links, Output, Place};
+use pinfold_client::download::{AfterFailure, Conflict, Download, Links, Merged, Output, Place};
 use pinfold_common::Cid;
 
 use super::{BackupRestore, failed, lookup};
@@ -42,11 +42,14 @@ pub async fn run(encoding: Encoding, target: &Target, arguments: &BackupRestore,
     let is_alone = arguments.cids.len() == 1;
     let names: Vec<&OsStr> = all_wanted.iter().map(|wanted| OsStr::new(&wanted.name)).collect();
     let places = Place::all_in(folder, &names);
+    let mut seen = HashSet::new();
+    let repeated: HashSet<String> =
+        all_wanted.iter().map(|wanted| &wanted.name).filter(|name| !seen.insert(*name)).cloned().collect();
+    let merged = Merged::default();
     let mut folder_names = HashSet::new();
     for (Wanted { path, name, cid, entity }, place) in all_wanted.into_iter().zip(places) {
         let is_folder = matches!(entity.kind, EntityKind::Directory(_) | EntityKind::Shard(_));
-        // With --force, the files of one folder could overwrite those of the other.
-        let is_merged = is_folder && !arguments.force && folder_names.contains(&name);
+        let is_merged = is_folder && folder_names.contains(&name);
         if !is_alone
             && !is_merged
             && let Err(error) = place.earlier()
@@ -58,6 +61,7 @@ pub async fn run(encoding: Encoding, target: &Target, arguments: &BackupRestore,
             folder_names.insert(name.clone());
         }
         let download = Download {
+            merged: repeated.contains(&name).then_some(&merged),
             name: Some(name),
             blocks: blocks.clone(),
             path: &path,
@@ -101,7 +105,11 @@ async fn paths(target: &Target, arguments: &BackupRestore) -> Outcome<Vec<Conten
 }
 
 async fn find(blocks: &TargetBlocks, argument: &ContentArg, path: &ContentPath) -> Outcome<Wanted> {
-    let resolved = content::resolve(blocks, path.root, &path.segments).await.map_err(|error| explain(path, error))?;
+    let resolved = content::resolve(blocks, path.root, &path.segments).await.map_err(|error| match error {
+        // These say nothing about the state of the backup.
+        ReadError::NoSuchLink { .. } | ReadError::Unsupported(_) => Failure::local("reading the path", error),
+        ReadError::Invalid(_) | ReadError::Source(_) => explain(path, error),
+    })?;
     if !resolved.remainder.is_empty() {
         return Err(Failure::local("reading the path", format_args!("{path} is neither a file nor a folder")));
     }

@@ -76,6 +76,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: Get) -> Outcome
         path: &path,
         name: Some(name),
         output: arguments.output.clone().map_or_else(|| Output::Inside(PathBuf::new()), Output::Folder),
+        merged: None,
         conflict: if arguments.force { Conflict::Replace } else { Conflict::Refuse },
         links: if arguments.all_links { Links::All } else { Links::Inside },
         after_failure: AfterFailure::Skip,
