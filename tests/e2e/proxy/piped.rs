@@ -55,9 +55,10 @@ async fn every_line_of_standard_input_is_an_argument() {
         ipfs.run(&["key", "gen", key]).await;
     }
     assert_eq!(ipfs.piped(&["key", "rm"], &["one", "two"]).await, "one\ntwo");
-    for (call, first, reason) in
-        [(["routing", "provide"], FILE, "this is no CID"), (["swarm", "connect"], UNUSED_ADDRESS, "not a multiaddress")]
-    {
+    for (call, first, reason) in [
+        (["routing", "provide"], FILE, "\"second-line\": error decoding Cid"),
+        (["swarm", "connect"], UNUSED_ADDRESS, "not a multiaddress"),
+    ] {
         let refused = ipfs.piped(&call, &[first, "second-line"]).await;
         assert!(refused.contains(reason), "{call:?}: {refused}");
     }

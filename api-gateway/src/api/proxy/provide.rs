@@ -9,6 +9,7 @@ use ipfs_unixfs::content::{Traversal, Visited};
 use ipfs_unixfs::is_identity;
 use pinfold_common::content_address::to_cid;
 use pinfold_common::formats::json::to_go_json;
+use pinfold_common::ids::shorten;
 use pinfold_common::{Cid, Result};
 use serde_json::json;
 
@@ -32,8 +33,9 @@ impl Call<'_> {
 
     /// Announces the blocks of this call while the result is being read.
     fn announce(&self) -> Result<BoxStream<'static, Result<Cid>>> {
+        let parse = |text: &String| to_cid(text).map_err(|error| error.context(format!("{:?}", shorten(text))));
         let selection = Selection {
-            roots: self.arguments()?.iter().map(|text| to_cid(text)).collect::<Result<_>>()?,
+            roots: self.arguments()?.iter().map(parse).collect::<Result<_>>()?,
             blocks: if self.query.flag("recursive", false)? { Some(self.blocks()?.offline()) } else { None },
             traversal: None,
             seen: Visited::default(),
