@@ -13,7 +13,7 @@ use std::time::Duration;
 use axum::body::{Body, BodyDataStream};
 use bstr::BString;
 use bytes::Bytes;
-use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
+use futures::{TryFutureExt as _, TryStreamExt as _};
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName};
 use ipfs_unixfs::{Attributes, MAX_NANOSECONDS, Mtime};
@@ -30,9 +30,6 @@ pub use form::{Form, feed_form};
 
 /// Timeout for a client that sends no data.
 const STALL_DEADLINE: Duration = Duration::from_secs(120);
-/// Maximum time to keep reading after an upload has failed. Many clients read the response only after they have sent
-/// everything. If the connection were closed earlier, they would not see the error.
-const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum number of files, directories and symlinks in one upload.
 const MAX_PARTS: u64 = 1_000_000;
 /// Maximum size of the boundary and the headers before the content of a part. This is enough even if two headers
@@ -89,19 +86,14 @@ impl Escaping {
 pub async fn feed(body: Body, boundary: String, escaping: Escaping, inputs: mpsc::Sender<Result<Input>>) {
     let mut body = body.into_data_stream();
     let read = read(&mut Parts::new(&mut body, boundary), escaping, &inputs).await;
-    conclude(read, inputs, body).await;
+    conclude(read, inputs).await;
 }
 
-/// Reports an error to the importer, and discards the rest of a failed upload.
-async fn conclude(read: Result<(), ReadError>, inputs: mpsc::Sender<Result<Input>>, mut body: BodyDataStream) {
-    if let Err(ReadError::Malformed(error)) = &read {
+/// Reports an error to the importer.
+async fn conclude(read: Result<(), ReadError>, inputs: mpsc::Sender<Result<Input>>) {
+    if let Err(ReadError::Malformed(error)) = read {
         // Ignore errors of `send`: they mean that the importer has failed, and it reports the reason itself.
-        let _ = inputs.send(Err(error.clone())).await;
-    }
-    drop(inputs);
-    if read.is_err() {
-        // The upload has already failed, so further errors do not matter.
-        let _ = timeout(DRAIN_DEADLINE, async { while let Some(Ok(_)) = body.next().await {} }).await;
+        let _ = inputs.send(Err(error)).await;
     }
 }
 
@@ -310,7 +302,7 @@ pub fn go_mode(unix_mode: u32) -> u32 {
 mod tests {
     use std::convert::Infallible;
 
-    use futures::stream;
+    use futures::{StreamExt as _, stream};
 
     use super::*;
 

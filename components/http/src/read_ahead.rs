@@ -28,6 +28,7 @@ where
     let (watched, mut request) = watch(body);
     let answer = handle(watched).await;
     if answer.body().size_hint().exact().is_some() || request.has_ended() {
+        request.discard_rest();
         return answer;
     }
     answer.map(|body| {
@@ -67,12 +68,9 @@ async fn pass_on(answer: Body, mut request: WatchedRequest, spools: Spools, clie
             }
         }
     };
-    let sending = async move {
-        // This fails only if the client has disconnected.
-        let _ = client.send(frames_of(spool).chain(rest).boxed()).await;
-    };
-    // If the upload has failed, the client learns the reason only after it has sent everything.
-    tokio::join!(sending, request.discard_rest());
+    request.discard_rest();
+    // This fails only if the client has disconnected.
+    let _ = client.send(frames_of(spool).chain(rest).boxed()).await;
 }
 
 fn frames_of(spool: Spool) -> Frames {

@@ -185,12 +185,11 @@ pub fn is_grpc_web<B>(request: &Request<B>) -> bool {
 
 impl<H: Handler> Port<H> {
     async fn handle(self, mut request: Request<Body>) -> Response<Body> {
-        if request.body().is_end_stream() {
+        // Clients of gRPC read while they send, and so do the proxies that pass it.
+        if request.body().is_end_stream() || (is_grpc(&request) && !is_grpc_web(&request)) {
             return self.handler.handle(request).await;
         }
-        // A proxy that passes gRPC also passes both directions at the same time.
-        let is_duplex =
-            request.extensions().get::<Forwarded>().is_none() || (is_grpc(&request) && !is_grpc_web(&request));
+        let is_duplex = request.extensions().get::<Forwarded>().is_none();
         if !is_duplex {
             request.extensions_mut().insert(self.spools.clone());
         }

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -9,6 +10,11 @@ use futures::future::{MaybeDone, maybe_done};
 use futures::{FutureExt as _, StreamExt as _};
 use http_body::{Frame, SizeHint};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+/// Maximum time to discard the rest of a request. The timeouts for a client that stalls apply as well.
+const DISCARD_DEADLINE: Duration = Duration::from_secs(3600);
 
 /// A request whose body a handler has.
 pub struct WatchedRequest(MaybeDone<oneshot::Receiver<Body>>);
@@ -29,13 +35,16 @@ impl WatchedRequest {
         self.end().now_or_never().is_some()
     }
 
-    /// Waits for the handler, and then reads what it has left.
-    pub async fn discard_rest(mut self) {
-        self.end().await;
-        if let Some(Ok(rest)) = Pin::new(&mut self.0).take_output() {
-            let mut rest = rest.into_data_stream();
-            while let Some(Ok(_)) = rest.next().await {}
-        }
+    /// Reads what the handler leaves, in a task of its own. Many clients read the response only after they have sent
+    /// everything, and would otherwise see a closed connection instead of the reason for a refusal.
+    pub fn discard_rest(mut self) -> JoinHandle<()> {
+        tokio::spawn(async move {
+            self.end().await;
+            if let Some(Ok(rest)) = Pin::new(&mut self.0).take_output() {
+                let mut rest = rest.into_data_stream();
+                let _ = timeout(DISCARD_DEADLINE, async { while let Some(Ok(_)) = rest.next().await {} }).await;
+            }
+        })
     }
 }
 

@@ -45,7 +45,7 @@ pub async fn feed_form(
 ) {
     let mut body = body.into_data_stream();
     let read = read(&mut Parts::new(&mut body, boundary), &inputs, form).await;
-    conclude(read, inputs, body).await;
+    conclude(read, inputs).await;
 }
 
 async fn read(

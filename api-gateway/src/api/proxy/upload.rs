@@ -10,7 +10,6 @@ use http::HeaderMap;
 use ipfs_unixfs::MAX_BLOCK_BYTES;
 use pinfold_common::{Error, Result};
 use tokio::sync::{Mutex, mpsc};
-use tokio::task::JoinHandle;
 
 use crate::api::multipart::{self, Escaping};
 use crate::operations::add::{Budget, Input, Reservation};
@@ -23,7 +22,6 @@ type Inputs = Arc<Mutex<mpsc::Receiver<Result<Input>>>>;
 /// The files of an upload, which are received one after the other.
 pub struct Files {
     inputs: Inputs,
-    reading: JoinHandle<()>,
     budget: Budget,
 }
 
@@ -33,8 +31,8 @@ impl Files {
     pub fn read(headers: &HeaderMap, body: Body, budget: Budget) -> Result<Files> {
         let boundary = multipart::boundary(headers)?;
         let (sender, inputs) = mpsc::channel(QUEUE_SIZE);
-        let reading = tokio::spawn(multipart::feed(body, boundary, Escaping::Kubo, sender));
-        Ok(Files { inputs: Arc::new(Mutex::new(inputs)), reading, budget })
+        tokio::spawn(multipart::feed(body, boundary, Escaping::Kubo, sender));
+        Ok(Files { inputs: Arc::new(Mutex::new(inputs)), budget })
     }
 
     /// Passes the files to `process`, one after another, and streams what it returns. The stream ends after the first
@@ -52,10 +50,7 @@ impl Files {
             };
             match result {
                 Ok(text) => Some((Ok(text), Some((files, process)))),
-                Err(error) => {
-                    files.discard().await;
-                    Some((Err(error), None))
-                }
+                Err(error) => Some((Err(error), None)),
             }
         });
         results.boxed()
@@ -96,13 +91,6 @@ impl Files {
             }
             None => Ok(None),
         }
-    }
-
-    /// Reads and discards the rest of an upload that has failed, for a limited time. Many clients read the response
-    /// only after they have sent everything.
-    async fn discard(self) {
-        drop(self.inputs);
-        let _ = self.reading.await;
     }
 }
 

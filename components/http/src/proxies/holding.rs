@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use crate::spool::Spools;
 use crate::watched_request::watch;
 
-/// Maximum time to discard the rest of a request that the handler does not want.
-const DISCARD_DEADLINE: Duration = Duration::from_secs(15);
+/// Maximum time for which a response waits for the rest of a request that the handler does not want.
+const REFUSAL_DELAY: Duration = Duration::from_secs(15);
 
 /// Passes the body of a request to `handle`, and returns the response when that body has ended.
 pub async fn answer_after_request<F>(
@@ -32,7 +32,7 @@ where
     if answer.size_hint().exact().is_none() && !request.has_ended() {
         answer = run_ahead(answer, spools, request.end()).await?;
     }
-    let _ = timeout(DISCARD_DEADLINE, request.discard_rest()).await;
+    let _ = timeout(REFUSAL_DELAY, request.discard_rest()).await;
     Ok(Response::from_parts(head, answer))
 }
 

@@ -52,6 +52,9 @@ impl Handler for Echo {
             });
             return Response::new(Body::from(held(vec![0_u8; 64 * 1024 * 1024].into(), NotifyDropped)));
         }
+        if path == "/refuse" {
+            return Response::new(Body::from("refused"));
+        }
         if path == "/stream" {
             return Response::new(Body::from_stream(request.into_body().into_data_stream()));
         }

@@ -100,6 +100,22 @@ async fn a_late_reader_gets_the_response_to_an_upload_that_has_failed_halfway() 
 }
 
 #[tokio::test]
+async fn a_late_reader_gets_a_refusal_however_much_it_sends() {
+    let (address, ..) = start().await;
+    let mut socket = begin(address, "/refuse", UPLOAD_BYTES).await;
+    write(&mut socket, &upload()).await;
+    read_until(&mut socket, "refused").await;
+}
+
+#[tokio::test]
+async fn a_refused_client_is_not_asked_for_its_body() {
+    let (address, ..) = start().await;
+    let mut socket = TcpStream::connect(address).await.unwrap();
+    socket.write_all(b"POST /refuse HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n").await.unwrap();
+    assert!(read_until(&mut socket, "refused").await.starts_with("HTTP/1.1 200 "));
+}
+
+#[tokio::test]
 async fn a_client_that_reads_gets_the_response_while_it_sends() {
     let (address, ..) = start().await;
     let mut socket = begin(address, "/stream", 100).await;
