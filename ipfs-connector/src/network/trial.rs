@@ -1,6 +1,7 @@
 //! The trial of `ctl doctor --network`. People paste its steps into bug reports, so they name no ID and no IP address of
 //! this peer. It stores and announces no content.
 
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use ipfs_network::exchange::Want;
@@ -100,6 +101,7 @@ impl Trial {
         let too_slow = |_| (Outcome::Failed, format!("no result within {STEP_DEADLINE:?}"));
         let (outcome, detail) = timeout(STEP_DEADLINE, work).await.unwrap_or_else(too_slow);
         let milliseconds = started.elapsed().as_millis() as u64;
+        let detail = without_ip_addresses(&detail);
         let step = NetworkStep { name: name.to_owned(), outcome: outcome.into(), detail, milliseconds };
         // The owner of the trial ends it if nobody listens.
         let _ = self.steps.send(step).await;
@@ -124,6 +126,20 @@ impl Trial {
         let swarm = if network.config().swarm_key.is_some() { " in a private swarm" } else { "" };
         (Outcome::Ok, format!("{program}; network {mode}{swarm}"))
     }
+}
+
+/// A router or a provider may run on the machine of this peer, and errors quote their addresses.
+fn without_ip_addresses(text: &str) -> String {
+    let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '.' && letter != ':';
+    let hide = |piece: &str| {
+        let word = piece.trim_end_matches(is_separator);
+        let is_address = |word: &&str| word.parse::<IpAddr>().is_ok() || word.parse::<SocketAddr>().is_ok();
+        match [word, word.trim_end_matches(['.', ':'])].into_iter().find(is_address) {
+            Some(address) => piece.replacen(address, "(IP address)", 1),
+            None => piece.to_owned(),
+        }
+    };
+    text.split_inclusive(is_separator).map(hide).collect()
 }
 
 async fn bootstrap(network: &Network) -> Finding {
@@ -251,5 +267,18 @@ async fn findable(network: &Network, servers: &ClosestServers<'_>) -> Finding {
         (Outcome::Failed, format!("{text}; check that ipfs.embedded.announce_multiaddress is empty or public"))
     } else {
         (Outcome::Limited, text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_shows_no_ip_address() {
+        let text =
+            "192.0.2.1:8080: no answer; /ip6/2001:db8::/tcp/1, http://[2001:db8::1]:80 or 192.0.2.2. a.example 0.6.0";
+        let shown = without_ip_addresses(text).replace("(IP address)", "X");
+        assert_eq!(shown, "X: no answer; /ip6/X/tcp/1, http://[X]:80 or X. a.example 0.6.0");
     }
 }
