@@ -2,15 +2,14 @@
 //! go-libp2p has swapped the roles in version 0.41, and tries the old ones in its third round. So this node listens first.
 
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 
-use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use futures::{AsyncRead as _, AsyncReadExt as _};
 use tokio::time::timeout;
 use yamux::Mode;
 
-use super::socket::Pipe;
+use super::socket::{Pipe, reading_with};
 
 /// Size of the greeting of multistream-select. A server sends no more than that, while a client also proposes a protocol.
 const GREETING_BYTES: usize = b"\x13/multistream/1.0.0\n".len();
@@ -29,38 +28,19 @@ pub async fn choose(mut pipe: Pipe, patience: Duration) -> io::Result<(Mode, Pip
         Ok(Mode::Server)
     };
     let mode = timeout(patience, listening).await.unwrap_or(Ok(Mode::Client))?;
-    Ok((mode, Box::new(Replayed { heard, pipe })))
+    Ok((mode, replaying(heard, pipe)))
 }
 
-/// A pipe whose first bytes are read a second time.
-struct Replayed {
-    heard: Vec<u8>,
-    pipe: Pipe,
-}
-
-impl AsyncRead for Replayed {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &mut [u8]) -> Poll<io::Result<usize>> {
-        if self.heard.is_empty() {
-            return Pin::new(&mut self.pipe).poll_read(context, bytes);
+/// Returns a pipe from which `heard` is read first.
+fn replaying(mut heard: Vec<u8>, pipe: Pipe) -> Pipe {
+    reading_with(pipe, move |pipe, context, bytes| {
+        if heard.is_empty() {
+            return pipe.poll_read(context, bytes);
         }
-        let count = self.heard.len().min(bytes.len());
-        bytes[..count].copy_from_slice(self.heard.drain(..count).as_slice());
+        let count = heard.len().min(bytes.len());
+        bytes[..count].copy_from_slice(heard.drain(..count).as_slice());
         Poll::Ready(Ok(count))
-    }
-}
-
-impl AsyncWrite for Replayed {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.pipe).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.pipe).poll_flush(context)
-    }
-
-    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.pipe).poll_close(context)
-    }
+    })
 }
 
 #[cfg(test)]

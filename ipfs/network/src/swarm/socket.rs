@@ -22,6 +22,43 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Duplex for T {}
 /// Bytes in both directions.
 pub type Pipe = Box<dyn Duplex>;
 
+/// Returns a pipe whose reads go through `read`.
+pub fn reading_with<F>(pipe: Pipe, read: F) -> Pipe
+where
+    F: FnMut(Pin<&mut Pipe>, &mut Context<'_>, &mut [u8]) -> Poll<io::Result<usize>> + Unpin + Send + 'static,
+{
+    Box::new(ReadingWith { pipe, read })
+}
+
+struct ReadingWith<F> {
+    pipe: Pipe,
+    read: F,
+}
+
+impl<F> AsyncRead for ReadingWith<F>
+where
+    F: FnMut(Pin<&mut Pipe>, &mut Context<'_>, &mut [u8]) -> Poll<io::Result<usize>> + Unpin,
+{
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &mut [u8]) -> Poll<io::Result<usize>> {
+        let ReadingWith { pipe, read } = self.get_mut();
+        read(Pin::new(pipe), context, bytes)
+    }
+}
+
+impl<F: Unpin> AsyncWrite for ReadingWith<F> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.pipe).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.pipe).poll_flush(context)
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.pipe).poll_close(context)
+    }
+}
+
 /// Counts the bytes of all connections in one direction.
 #[derive(Debug, Default)]
 pub struct Meter {
