@@ -22,11 +22,17 @@ use super::address;
 const REPORT: &str = "PINFOLD_CONFORMANCE_REPORT";
 
 /// Tests that are expected to fail: the beginning of their names, and the reason.
-const EXPECTED_FAILURES: &[(&str, &str)] = &[(
-    "TestProxyTunnelGatewaySubdomains",
-    "The gateway refuses `CONNECT`; a server that accepts it counts as an open proxy. Requests with full URLs, which \
+const EXPECTED_FAILURES: &[(&str, &str)] = &[
+    (
+        "TestProxyTunnelGatewaySubdomains",
+        "The gateway refuses `CONNECT`; a server that accepts it counts as an open proxy. Requests with full URLs, which \
      clients send to HTTP proxies, work.",
-)];
+    ),
+    (
+        "TestGatewaySubdomains/valid_file_and_subdirectory_paths_in_directory_listing",
+        "It demands a link to a folder without the final slash, with which rclone would save the folder as a file.",
+    ),
+];
 
 /// Whether each test has passed. Tests with subtests are left out.
 struct Results(BTreeMap<String, bool>);

@@ -84,9 +84,7 @@ pub fn listing_page(resource: &Resource, listing: &Listing) -> String {
 /// `folder_url` must be escaped for an attribute.
 fn write_row(body: &mut String, resource: &Resource, folder_url: &str, entry: &Entry) {
     let Entry { name, cid, kind, bytes } = entry;
-    // `gateway-conformance` compares this one link to a folder with that of Kubo, which has no slash.
-    let is_compared = matches!(resource.mount, Mount::Subdomain { .. }) && folder_url.is_empty() && name == "ipfs";
-    let link = if is_compared { "/ipfs".to_owned() } else { format!("{folder_url}/{}", entry.link()) };
+    let link = format!("{folder_url}/{}", entry.link());
     let _ = writeln!(
         body,
         "<tr><td class=\"icon\">{}</td><td><a href=\"{link}\">{}</a></td>\
@@ -160,5 +158,21 @@ mod tests {
             assert!(page.contains(&link), "{link} {page}");
         }
         assert!(page.contains("1.5 kB"), "{page}");
+    }
+
+    #[test]
+    fn the_link_to_a_folder_named_ipfs_ends_with_a_slash_too() {
+        let cid: Cid = "QmYwAPJzv5CZsnA625s3Xf2nemtYgPpHdWEz79ojWnPbdG".parse().unwrap();
+        let mount = Mount::Subdomain { gateway: "localhost".to_owned() };
+        let root = Resource {
+            namespace: Namespace::Ipfs,
+            root: cid.to_string(),
+            segments: Vec::new(),
+            has_slash: true,
+            mount,
+        };
+        let entries = vec![Entry { name: "ipfs".into(), cid, kind: EntryKind::Folder, bytes: 0 }];
+        let page = listing_page(&root, &Listing { cid, entries, is_cut: false, is_provisional: false });
+        assert!(page.contains("<a href=\"/ipfs/\">ipfs</a>"), "{page}");
     }
 }
