@@ -130,7 +130,9 @@ impl Operations {
     }
 
     async fn run_edit(&self, user: &User, mut edit: Edit, abandoned: &CancellationToken) -> Result<Name, EditError> {
-        let shape = if edit.creates_name { self.create_folder_name(user, &edit).await? } else { None };
+        // Listing the keys has not decided the privacy of the default key, so its first edit treats the name as new.
+        let is_new = edit.creates_name || (!edit.changes.is_empty() && self.is_only_listed(user, &edit.name).await?);
+        let shape = if is_new { self.create_folder_name(user, &edit).await? } else { None };
         if edit.changes.is_empty() && shape.is_none() {
             return Ok(self.rehearse_edit(user, &edit.name).await?);
         }
@@ -143,6 +145,11 @@ impl Operations {
     pub async fn check_editable(&self, user: &User, label: &str) -> Result<()> {
         user.require_publisher(label)?;
         self.rehearse_edit(user, label).await.map(drop).map_err(|error| privacy::error(&user.viewer(), error))
+    }
+
+    async fn is_only_listed(&self, user: &User, label: &str) -> Result<bool> {
+        // The label spares all other names a call to the leader.
+        Ok(label.starts_with(names::key::DEFAULT) && self.rehearse_edit(user, label).await?.is_only_listed)
     }
 
     /// Returns the options of a name that has been created.
