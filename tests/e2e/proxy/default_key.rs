@@ -186,3 +186,21 @@ async fn a_file_in_a_listed_default_key_is_as_private_as_in_a_new_folder() {
     let name = cluster.rest(0).get("/names/self").await.json();
     assert_eq!(name["private"], true, "{name}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listed_default_key_is_not_restored_without_its_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let target = folder.path().to_str().unwrap();
+    let old = start(Vec::new()).await;
+    Rpc(&old, ANN).add("", 1, 100).await.unwrap();
+    let lost = Rpc(&old, ANN).default_key().await;
+    old.ctl_prints(0, &["backup", "push", target]).await;
+    let new = start(Vec::new()).await;
+
+    new.ctl_prints(0, &["backup", "restore", target]).await;
+
+    let rpc = Rpc(&new, ANN);
+    let listed = rpc.default_key().await;
+    assert_ne!(listed, lost);
+    assert_eq!(rpc.ok("name/publish?arg=bafkqaaa").await.json()["Name"], listed);
+}

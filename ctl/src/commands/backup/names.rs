@@ -40,6 +40,10 @@ impl SavedNames {
         }
 
         for name in saved {
+            // Without its key, such a name has nothing, and would keep its owner from getting a new default key.
+            if name.is_only_listed && name.key.is_empty() {
+                continue;
+            }
             if !existing.contains_key(&name.name) {
                 names.absent.push(name.clone());
                 continue;
