@@ -36,6 +36,14 @@ impl Conflict {
 
 /// Creates a folder, unless its place has one.
 pub fn create_folder(place: &Place, conflict: Conflict) -> io::Result<()> {
+    match try_create_folder(place, conflict) {
+        // Another download has just created it.
+        Err(_) if place.has_own_folder() => Ok(()),
+        created => created,
+    }
+}
+
+fn try_create_folder(place: &Place, conflict: Conflict) -> io::Result<()> {
     if let Some(earlier) = place.earlier()? {
         if earlier.is_dir() {
             return Ok(());
@@ -100,6 +108,16 @@ pub fn failed(path: &Path, error: io::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_folder_is_shared_with_another_download_but_not_with_another_entry() {
+        let outer = tempfile::tempdir().unwrap();
+        let places = Place::all_in(outer.path(), &["shared", "twice", "twice"].map(std::ffi::OsStr::new));
+        std::fs::create_dir(&places[0].path).unwrap();
+        create_folder(&places[0], Conflict::Refuse).unwrap();
+        create_folder(&places[2], Conflict::Refuse).unwrap();
+        assert!(create_folder(&places[1], Conflict::Refuse).unwrap_err().to_string().contains("has taken this name"));
+    }
 
     #[test]
     fn a_symlink_is_not_taken_for_a_folder() {

@@ -22,6 +22,8 @@ pub struct Place {
     has_earlier: bool,
     /// Whether another download of the same command has an entry there.
     pub(super) is_shared: bool,
+    /// Whether another entry of the folder has exactly the same name.
+    is_repeated: bool,
 }
 
 /// The paths of several downloads into one folder, each with the content that has had an entry there first.
@@ -39,7 +41,7 @@ impl Merged {
 impl Place {
     /// The place of the only entry that is saved in its folder.
     pub fn alone(path: PathBuf) -> Place {
-        Place { has_earlier: path.symlink_metadata().is_ok(), is_shared: false, path }
+        Place { has_earlier: path.symlink_metadata().is_ok(), is_shared: false, is_repeated: false, path }
     }
 
     /// The places of entries with these names. Call this before any of them is saved.
@@ -47,9 +49,12 @@ impl Place {
         // In a folder that cannot be listed, nothing is replaced.
         let listing = std::fs::read_dir(folder).into_iter().flatten().map_while(Result::ok);
         let claims = claims(listing.map(|entry| entry.file_name()).collect(), names);
+        let mut seen = HashSet::new();
+        let repeated: HashSet<&OsStr> = names.iter().copied().filter(|name| !seen.insert(*name)).collect();
         let place = |(name, has_claim): (&&OsStr, bool)| {
             let path = folder.join(name);
-            Place { has_earlier: has_claim && path.symlink_metadata().is_ok(), is_shared: false, path }
+            let is_repeated = repeated.contains(*name);
+            Place { has_earlier: has_claim && path.symlink_metadata().is_ok(), is_shared: false, is_repeated, path }
         };
         names.iter().zip(claims).map(place).collect()
     }
@@ -63,6 +68,17 @@ impl Place {
             Err(error) => Err(error),
         }
     }
+
+    /// Whether a folder is there that no other entry can have created, because it has exactly the name of this one.
+    pub(super) fn has_own_folder(&self) -> bool {
+        !self.is_repeated && self.path.symlink_metadata().is_ok_and(|found| found.is_dir()) && is_listed(&self.path)
+    }
+}
+
+/// Whether the folder has an entry with exactly the name of `path`, and not only a similar one.
+fn is_listed(path: &Path) -> bool {
+    let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else { return false };
+    std::fs::read_dir(folder).into_iter().flatten().map_while(Result::ok).any(|entry| entry.file_name() == name)
 }
 
 /// Says for each name whether one of the files on the disk may be its earlier version. A file belongs to the entry with
