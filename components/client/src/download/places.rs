@@ -26,16 +26,24 @@ pub struct Place {
     is_repeated: bool,
 }
 
-/// The paths of several downloads into one folder, each with the content that has had an entry there first.
+/// The paths of several downloads into one folder, each with its content. Similar paths have the same key.
 #[derive(Default)]
-pub struct Merged(Mutex<HashMap<String, Cid>>);
+pub struct Merged(Mutex<HashMap<String, Vec<(PathBuf, Cid)>>>);
 
 impl Merged {
     pub(super) fn claim(&self, place: &mut Place, root: Cid) {
         let mut paths = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let path: Vec<String> = place.path.iter().map(folded).collect();
-        place.is_shared = *paths.entry(path.join("/")).or_insert(root) != root;
+        let similar = paths.entry(path.join("/")).or_default();
+        place.is_shared = similar.iter().any(|(other, content)| *content != root && !are_distinct(other, &place.path));
+        similar.push((place.path.clone(), root));
     }
+}
+
+/// Whether the disk has both names in which two similar paths first differ.
+fn are_distinct(first: &Path, second: &Path) -> bool {
+    let differing = first.ancestors().zip(second.ancestors()).filter(|(one, other)| one != other).last();
+    differing.is_some_and(|(one, other)| is_listed(one) && is_listed(other))
 }
 
 impl Place {
@@ -121,6 +129,26 @@ mod tests {
         assert_eq!(claims_of(&["readme"], ["README", "Readme"]), [true, false]);
         assert_eq!(claims_of(&["e\u{301}", "end"], ["\u{c9}", "end."]), [true, true]);
         assert_eq!(claims_of(&["\u{e9}", "e\u{301}"], ["\u{c9}", "\u{e9}"]), [false, true]);
+    }
+
+    #[test]
+    fn merged_folders_share_similar_paths_unless_the_disk_has_both() {
+        let folder = tempfile::tempdir().unwrap();
+        let is_shared = |names: [&str; 2]| {
+            let merged = Merged::default();
+            let mut places = names.map(|name| Place::alone(folder.path().join(name)));
+            for (codec, place) in (0..).zip(&mut places) {
+                merged.claim(place, Cid::new_v1(codec, Default::default()));
+            }
+            places[1].is_shared
+        };
+        std::fs::create_dir(folder.path().join("A")).unwrap();
+        assert!(is_shared(["A", "A"]) && is_shared(["A", "a"]) && is_shared(["A/b", "a/b"]));
+
+        // This fails on a file system that ignores case.
+        if std::fs::create_dir(folder.path().join("a")).is_ok() {
+            assert!(!is_shared(["A", "a"]) && !is_shared(["A/b", "a/b"]));
+        }
     }
 
     #[test]
