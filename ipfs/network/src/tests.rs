@@ -19,7 +19,8 @@ use pinfold_test_support::scope::{Scope, scope};
 use pinfold_test_support::wait::{Wait, eventually, progress};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::exchange::Want;
+use crate::exchange::{Providers, Want};
+use crate::routers::Routers;
 use crate::swarm::Trust;
 use crate::{Content, Mode, Network, NetworkConfig, Strategy, SwarmKey, bitswap};
 
@@ -106,6 +107,15 @@ impl Node {
     }
 
     async fn start_with(blocks: &[Verified], key: &Keypair, change: impl FnOnce(&mut NetworkConfig)) -> Node {
+        Node::start_with_providers(blocks, key, None, change).await
+    }
+
+    async fn start_with_providers(
+        blocks: &[Verified],
+        key: &Keypair,
+        providers: Option<Arc<Providers>>,
+        change: impl FnOnce(&mut NetworkConfig),
+    ) -> Node {
         let mut config = NetworkConfig {
             mode: Mode::Public,
             listen: vec!["127.0.0.1:0".parse().unwrap()],
@@ -123,7 +133,7 @@ impl Node {
         };
         change(&mut config);
         let folder = tempfile::tempdir().unwrap();
-        let network = Network::open(config, key, folder.path(), None).await.unwrap();
+        let network = Network::open(config, key, folder.path(), providers).await.unwrap();
         let content = Arc::new(Memory { stored: Mutex::new(by_cid(blocks)), ..Memory::default() });
         let (running, served) = (network.clone(), content.clone());
         let running = AbortOnDropHandle::new(tokio::spawn(async move { running.run(served).await }));
@@ -401,4 +411,31 @@ async fn the_error_says_that_an_origin_has_only_other_transports() {
         .set_origins(&cid, &[format!("/ip4/127.0.0.1/udp/1/quic-v1/p2p/{}", PeerId::random()).parse().unwrap()]);
     let error = node.network.exchange().fetch(Want { cid, root: cid }).await.unwrap_err().to_string();
     assert!(error.contains("1 with neither TCP nor WebSocket"), "{error}");
+}
+
+#[tokio::test]
+async fn a_provider_that_a_router_names_after_its_pause_is_asked() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let blocks = [block(1, 2000)];
+    let holder = Node::start(Mode::Public, &blocks).await;
+    let (id, address) = (holder.network.swarm().own, holder.network.swarm().addresses.all().remove(0));
+    let providers = format!(r#"{{"Providers":[{{"Schema":"peer","ID":"{id}","Addrs":["{address}"]}}]}}"#);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        for (status, body) in [("429 Too Many Requests", ""), ("200 OK", providers.as_str())] {
+            let (mut connection, _) = listener.accept().await.unwrap();
+            assert_ne!(connection.read(&mut [0; 4096]).await.unwrap(), 0);
+            let answer =
+                format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len());
+            connection.write_all(answer.as_bytes()).await.unwrap();
+        }
+    });
+
+    let routers = Routers::new(&[url], Trust::AlsoPrivate).unwrap().unwrap();
+    let trusting = |config: &mut NetworkConfig| config.trust_in_strangers = Trust::AlsoPrivate;
+    let key = Keypair::generate_ed25519();
+    let node = Node::start_with_providers(&[], &key, Some(Arc::new(Providers::new(routers))), trusting).await;
+    assert!(node.gets(&blocks[0], &blocks[0]).await);
 }

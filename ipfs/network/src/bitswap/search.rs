@@ -234,7 +234,8 @@ impl Search {
         let Some(mut look_up) = interest.map(Interest::look_up) else { return };
         let mut seen = HashSet::new();
         loop {
-            let has_result = look_up.result().is_some();
+            // A router may name the only provider after its pause. Other sources are asked meanwhile.
+            let is_complete = look_up.result().is_some_and(|answers| answers.is_complete);
             for node in look_up.nodes() {
                 if seen.insert(node.peer) {
                     let permitted = Contact::new(node.peer, node.addresses, self.trust_in_strangers);
@@ -243,7 +244,7 @@ impl Search {
                     let _ = found.try_send(provider);
                 }
             }
-            if has_result {
+            if is_complete {
                 return;
             }
             look_up.changed().await;
