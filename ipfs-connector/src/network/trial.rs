@@ -216,6 +216,8 @@ async fn dialable(network: &Network, servers: &ClosestServers<'_>) -> Finding {
     let punching = "need a hole punch, which some NATs prevent";
     if !is_public {
         (Outcome::Limited, format!("no: {problem}. Fetches from nodes behind NAT {punching}"))
+    } else if port.is_none() && !addresses.is_cut_off() {
+        (Outcome::Failed, format!("no: {problem}"))
     } else if !addresses.is_cut_off() {
         (
             Outcome::Failed,

@@ -65,7 +65,7 @@ impl Home {
             .map(str::to_owned)
     }
 
-    async fn start(&self, arguments: &[String]) -> Child {
+    pub async fn start(&self, arguments: &[String]) -> Child {
         let log = std::fs::File::create(self.folder.path().join("log")).unwrap();
         let mut command = self.machine.command(&self.program);
         command
@@ -82,7 +82,7 @@ impl Home {
         self.start(&[&arguments[..], &self.without_public_network()].concat()).await
     }
 
-    async fn init(&self, network: &str) {
+    pub async fn init(&self, network: &str) {
         let settings = self.without_public_network();
         let arguments =
             ["init", "--ipfs", "embedded", "--network", network].into_iter().chain(settings.iter().map(String::as_str));

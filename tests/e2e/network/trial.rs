@@ -76,6 +76,19 @@ async fn the_trial_says_which_steps_work_and_names_nothing_of_the_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_trial_does_not_say_that_a_port_on_loopback_was_open() {
+    let name = "network::trial::the_trial_does_not_say_that_a_port_on_loopback_was_open";
+    let Some(internet) = Internet::enter(name, &[Need::Kubo]) else { return };
+    let servers = dht(&internet, 3).await;
+    let server = Home::on(internet.server(), &servers).await;
+    server.init("public").await;
+    server.ctl(&["config", "set", "ipfs.embedded.listen_multiaddress", "/ip4/127.0.0.1/tcp/4001"]).await.unwrap();
+    let _peer = server.start(&["daemon".to_owned()]).await;
+    let text = String::from_utf8(server.ctl_output(&["doctor", "--network"]).await.stdout).unwrap();
+    assert!(text.contains("it listens only on loopback") && !text.contains("open before"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_a_new_peer_in_the_place_of_kubo_opens_its_port_and_doctor_names_a_closed_one() {
     let name = "network::trial::only_a_new_peer_in_the_place_of_kubo_opens_its_port_and_doctor_names_a_closed_one";
     let Some(internet) = Internet::enter(name, &[]) else { return };
