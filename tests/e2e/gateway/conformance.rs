@@ -115,7 +115,10 @@ async fn load_fixtures(cluster: &TestCluster, folder: &Path) {
         }
     }
     assert!(!blocks.is_empty());
-    cluster.blocks(0).put(stream::iter([PutBlocks { blocks, ..PutBlocks::default() }])).await.unwrap();
+    // The gateway serves only blocks to which a pin or a root of an upload leads.
+    let roots: BTreeSet<Vec<u8>> = blocks.iter().map(|block| block.cid.clone()).collect();
+    let upload = PutBlocks { blocks, roots: roots.into_iter().collect(), ..PutBlocks::default() };
+    cluster.blocks(0).put(stream::iter([upload])).await.unwrap();
 }
 
 // guarantees: K2
