@@ -378,6 +378,18 @@ async fn the_pause_of_a_router_does_not_hold_up_the_gateways() {
     assert_eq!(requests.load(Ordering::SeqCst), 1);
 }
 
+#[tokio::test]
+async fn a_pin_that_waits_for_a_router_rarely_asks_the_gateways_again() {
+    let blocks = [leaf(1000)];
+    let for_a_moment = |since| (since < Duration::from_secs(3)).then(|| Answer::new(429).header("Retry-After", "3"));
+    let (router, _) = counting_router(&gateway(&blocks).await.0, for_a_moment).await;
+    let (without_block, requests) = gateway(&[]).await;
+    let folder = tempfile::tempdir().unwrap();
+    let node = node_with(&folder, &[router], vec![without_block]).await;
+    pin(&node, blocks[0].cid, PinMode::Recursive).await.unwrap();
+    assert!(requests.load(Ordering::SeqCst) <= 3);
+}
+
 /// Of the providers, one has no gateway, one accepts connections but never answers, one has only the root, one sends
 /// wrong data, one always fails, and one has all blocks. The configured gateway is not needed.
 // guarantees: K8

@@ -235,7 +235,7 @@ impl Search {
         let mut seen = HashSet::new();
         loop {
             // A router may name the only provider after its pause. Other sources are asked meanwhile.
-            let is_complete = look_up.result().is_some_and(|answers| answers.is_complete);
+            let is_complete = look_up.is_complete();
             for node in look_up.nodes() {
                 if seen.insert(node.peer) {
                     let permitted = Contact::new(node.peer, node.addresses, self.trust_in_strangers);

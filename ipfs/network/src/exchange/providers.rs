@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use ipfs_unixfs::Verified;
+use moka::sync::Cache;
 use parking_lot::Mutex;
 use pinfold_base::Cid;
 use reqwest::Url;
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::directory::{CHANGE_INTERVAL, Directory, Interest};
 use super::endpoint::Endpoint;
 use super::{BlockExchange, Want};
-use crate::routers::{Answers, ROUTERS, Routers};
+use crate::routers::{Answers, LookUp, ROUTERS, Routers};
 use crate::{FetchError, Result};
 
 /// Maximum number of providers that are asked at the same time for one block.
@@ -29,11 +30,16 @@ const MAX_HEAD_START: Duration = Duration::from_secs(2);
 const MAX_ENDPOINTS: usize = 1024;
 /// Maximum number of failed requests in an error message.
 const MAX_PROBLEMS: usize = 3;
+/// Interval at which the other sources are asked again for a block while a router pauses, and the maximum number of such blocks.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(4);
+const MAX_POSTPONED: u64 = 4096;
 
 pub struct Providers {
     pub(crate) directory: Directory,
     /// The providers' gateways, with their speeds.
     endpoints: Mutex<HashMap<Url, Arc<Endpoint>>>,
+    /// The blocks that were lately left to other sources, because a router pauses.
+    postponed: Cache<Cid, ()>,
 }
 
 /// The requests for one block.
@@ -49,7 +55,16 @@ struct Attempts<'a> {
 
 impl Providers {
     pub fn new(routers: Routers) -> Providers {
-        Providers { directory: Directory::new(routers), endpoints: Mutex::default() }
+        let postponed = Cache::builder().max_capacity(MAX_POSTPONED).time_to_live(REPEAT_INTERVAL).build();
+        Providers { directory: Directory::new(routers), endpoints: Mutex::default(), postponed }
+    }
+
+    /// Waits for a router that pauses only if the other sources have just been asked for the block.
+    async fn answers(&self, look_up: LookUp, cid: Cid) -> Answers {
+        while self.postponed.contains_key(&cid) && !look_up.is_complete() {
+            sleep(CHANGE_INTERVAL).await;
+        }
+        look_up.complete().await
     }
 
     fn endpoint(&self, url: &Url) -> Arc<Endpoint> {
@@ -95,7 +110,7 @@ impl BlockExchange for Providers {
         let mut answers = Answers::default();
         let looking_up = async {
             dag.head_start().await;
-            answers = dag.look_up().complete().await;
+            answers = self.answers(dag.look_up(), want.cid).await;
         };
         if let Some(block) = attempts.ask(|| dag.gateways(), looking_up).await {
             return Ok(Some(block));
@@ -105,7 +120,7 @@ impl BlockExchange for Providers {
         let of_block = self.directory.interest(want.cid);
         if want.cid != want.root && answers.is_complete && !attempts.is_any_busy(&dag.gateways()) {
             attempts.guesses.clear();
-            let looking_up = async { answers = of_block.look_up().complete().await };
+            let looking_up = async { answers = self.answers(of_block.look_up(), want.cid).await };
             if let Some(block) = attempts.ask(|| of_block.gateways(), looking_up).await {
                 return Ok(Some(block));
             }
@@ -115,6 +130,7 @@ impl BlockExchange for Providers {
         let error = attempts.failure(&named, &describe(&answers)).unwrap_or_else(|| nobody_named(&answers));
         if !answers.is_complete {
             // A pin comes back, and finds the same look-up, which goes on after the pause.
+            self.postponed.insert(want.cid, ());
             return Err(FetchError::Busy(error.to_string()));
         }
         if !matches!(error, FetchError::Busy(_)) {

@@ -307,6 +307,11 @@ impl LookUp {
         has_providers || self.result().is_some()
     }
 
+    /// Whether all routers have answered or failed. The pause of a router is neither.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.answers.borrow().routers.iter().all(|answer| answer.has_ended)
+    }
+
     /// The answers, unless a router is still being asked. One that has asked for a pause holds nobody up. It counts as busy,
     /// and the answers as incomplete.
     pub(crate) fn result(&self) -> Option<Answers> {
