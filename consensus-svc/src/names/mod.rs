@@ -117,6 +117,7 @@ fn pin_options(name: &Name) -> PinOptions {
 /// Leaves out what a member with the previous release could not store, and what no user has asked for.
 fn forget_edit_fields(name: &mut Name) {
     name.is_keep_chosen = false;
+    name.is_only_listed = false;
     for version in name.versions.iter_mut().chain(&mut name.pending).chain(&mut name.previews) {
         version.burst = None;
         version.overlap = None;

@@ -321,7 +321,6 @@ pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
         has_key: false,
         paused: false,
         is_foreign: false,
-        is_only_listed: false,
         warnings: Vec::new(),
         records: Vec::new(),
         ..saved.clone()

@@ -178,10 +178,9 @@ async fn a_token_imports_a_listed_default_key_but_replaces_no_other() {
 async fn a_file_in_a_listed_default_key_is_as_private_as_in_a_new_folder() {
     let cluster = start(Vec::new()).await;
     Rpc(&cluster, ANN).default_key().await;
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(file.path(), "secret").unwrap();
 
-    cluster.ctl_prints(0, &["files", "put", file.path().to_str().unwrap(), "self/notes"]).await;
+    let put = Request::new("PUT", "/dav/self/notes").body("text/plain", "secret");
+    assert_eq!(put.send(&cluster.port(0, "api.restapi")).await.unwrap().status, 201);
 
     let name = cluster.rest(0).get("/names/self").await.json();
     assert_eq!(name["private"], true, "{name}");

@@ -163,7 +163,7 @@ impl Operations {
         let request = ConfigureName {
             name: edit.name.clone(),
             existence: existence.into(),
-            private: Some(!edit.is_public),
+            private: Some(!(edit.creates_name && edit.is_public)),
             ..ConfigureName::default()
         };
         match self.configure_name(user, request).await {

@@ -142,7 +142,7 @@ fn backups(backups: &ContentBackups, now: Timestamp) -> Vec<Finding> {
 
 /// `peer` has the schedule of the backups.
 pub fn keys_without_backup(peer: &str, names: &[Name]) -> Option<Finding> {
-    let with_key = names.iter().filter(|name| name.has_key).count();
+    let with_key = names.iter().filter(|name| name.has_key && !name.is_only_listed).count();
     let command = "ctl config set backup.target_with_keys true";
     let finding = Finding::new(
         Severity::Advice,
