@@ -122,6 +122,7 @@ async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
     ipfs(&["block", "rm", ipfs(&["refs", &partial]).lines().last().unwrap()]);
     ipfs(&["files", "cp", "--parents", &format!("/ipfs/{partial}"), "/album/partial"]);
     ipfs(&["files", "cp", "/photo", "/album/whole"]);
+    ipfs(&["files", "chmod", "0750", "/album"]);
     for path in ["/whole/a", "/whole/taken/b"] {
         ipfs(&["files", "cp", "--parents", "/photo", path]);
     }
@@ -138,6 +139,7 @@ async fn the_pins_of_a_kubo_node_are_imported_with_their_content() {
     assert!(code == 1 && notes.contains("left out /album/partial"), "{notes}");
     drop(old);
     assert_eq!(tree.ok("files/read?arg=/whole/0").await.text(), "without a pin");
+    assert!(tree.ok("files/stat?arg=/album").await.json()["Mode"].as_str().unwrap().ends_with("0750"));
     for path in ["/photo", "/album/whole", "/whole/a"] {
         assert_eq!(tree.ok(&format!("files/read?arg={path}")).await.text(), "only in the mutable files");
     }

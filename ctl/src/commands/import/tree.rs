@@ -1,15 +1,17 @@
 //! Copies the mutable files of a Kubo node into the user's tree. Each complete file or folder is one upload and one edit.
 
+use cid::multihash::Multihash;
 use futures::{StreamExt as _, stream};
-use ipfs_unixfs::Link;
+use ipfs_unixfs::{Attributes, CidFormat, DirectoryEntries, Link};
 use pinfold_client::Edit;
+use pinfold_common::ids::IDENTITY;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::{Cid, Code};
 use pinfold_proto::api::AddOptions;
 
 use super::copy::upload;
 use super::kubo::Kubo;
-use super::mutable_files::{self, INCOMPLETE};
+use super::mutable_files::{self, Folder, INCOMPLETE};
 use crate::client::{Client, Failure, Outcome};
 use crate::commands::pin::bulk::Run;
 use crate::output::{self, count, one_line, size_text};
@@ -103,12 +105,25 @@ impl Copier<'_> {
             return Ok(Step::Incomplete);
         }
 
-        let entries = mutable_files::folder(self.kubo, cid).await?.entries;
+        let Folder { entries, attributes } = mutable_files::folder(self.kubo, cid).await?;
         if let Some((label, _)) = &self.target {
-            self.client.edit(Edit::of(label).make_folder(path)).await?;
+            let edit = match inline_folder(attributes) {
+                Some(empty) => Edit::of(label).put(&empty, path),
+                None => Edit::of(label).make_folder(path),
+            };
+            self.client.edit(edit).await?;
         }
         let with_path =
             |Link { name, cid, .. }| (if path.is_empty() { name.to_vec() } else { [path, b"/", &name].concat() }, cid);
         Ok(Step::Opened(entries.into_iter().map(with_path).collect()))
     }
+}
+
+/// An empty folder with a mode or a time, in a CID that needs no upload. `None` if it has neither.
+fn inline_folder(attributes: Attributes) -> Option<Cid> {
+    if attributes == Attributes::default() {
+        return None;
+    }
+    let (block, _) = DirectoryEntries::default().into_blocks(CidFormat::V1, attributes).next()?.ok()?;
+    Some(Cid::new_v1(block.cid.codec(), Multihash::wrap(IDENTITY, &block.data).ok()?))
 }
