@@ -319,3 +319,25 @@ async fn a_change_of_the_secret_ends_the_invitations_that_have_the_old_one() {
 
     assert!(ctl_prints(first, &["peers", "invitations"]).await.contains("No invitation"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_reaches_the_disk_of_a_dead_peer_under_its_replacement() {
+    let cluster = start(3).await;
+    let first = &cluster.peer(0).folder;
+    let purged = upload_to(&cluster, &[2], 1).await;
+    let removed = upload_to(&cluster, &[2], 2).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    ctl_prints(first, &["pin", "rm", "--no-status", &removed]).await;
+    ctl_prints(first, &["pin", "rm", "--no-status", "--purge", &purged]).await;
+    let disk = cluster.peer(2).folder.with_file_name("old-disk");
+    copy_folder(&cluster.peer(2).folder.join("ipfs"), &disk);
+    assert!(stored::is_on_disk(&disk, 1));
+
+    let invitation = invite(&cluster, &["--replace", "peer2"]).await;
+    let new = Machine::init(&["--join", &invitation, "--data", disk.to_str().unwrap()]).await;
+    let _running = new.start();
+
+    eventually("the purge", || async { !stored::is_on_disk(&disk, 1) }).await;
+    assert!(stored::is_on_disk(&disk, 2));
+}

@@ -1,6 +1,7 @@
 //! Deletes the content of purged pins from the embedded node. Each purge happens once, because its blocks may belong to
 //! other content later. A peer that was down catches up after its start.
 
+mod progress;
 mod sparing;
 
 use std::collections::HashSet;
@@ -10,7 +11,6 @@ use std::time::Duration;
 use ipfs_blockstore::store::{Cutoff, Rescued};
 use ipfs_node::{EmbeddedNode, Goal, Release};
 use pinfold_common::Cid;
-use pinfold_common::files::{PRIVATE, write_atomically};
 use pinfold_common::idle::doze;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::payer;
@@ -21,6 +21,7 @@ use pinfold_proto::consensus::{Cursor, RemovalsCall, RemovalsReply};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Removal;
 
+use self::progress::Progress;
 use self::sparing::{Purge, Spared, groups};
 use super::reclaim::collect;
 use super::{Collector, keeps};
@@ -29,7 +30,7 @@ use crate::hold_table::parse_cids;
 use crate::holds::PurgedTrace;
 use crate::node::PinState;
 use crate::tracker::currency::log_name;
-use crate::tracker::plan::item::{HoldReason, Item, Operation};
+use crate::tracker::plan::item::{Assignment, HoldReason, Item, Operation};
 
 /// Interval at which the connector looks for purged pins, if the pinset has changed.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -39,35 +40,6 @@ const TRACES_AT_ONCE: usize = 16;
 const READ_DEADLINE: Duration = Duration::from_secs(20);
 /// Contains the [`Progress`].
 pub const FILE: &str = "purges";
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Progress {
-    /// The log to which `done` belongs.
-    log: String,
-    /// The purges up to this log index are done or postponed.
-    done: u64,
-    /// The roots whose unpin is held up.
-    postponed: HashSet<Cid>,
-}
-
-impl Progress {
-    fn at(cursor: &Cursor) -> Progress {
-        Progress { log: log_name(cursor), done: cursor.index, postponed: HashSet::new() }
-    }
-
-    fn parse(text: &str) -> Option<Progress> {
-        let mut lines = text.lines();
-        let log = lines.next()?.to_owned();
-        let done = lines.next()?.parse().ok()?;
-        let postponed = lines.map(|line| line.parse().ok()).collect::<Option<_>>()?;
-        Some(Progress { log, done, postponed })
-    }
-
-    fn text(&self) -> String {
-        let postponed: String = self.postponed.iter().map(|cid| format!("{cid}\n")).collect();
-        format!("{}\n{}\n{postponed}", self.log, self.done)
-    }
-}
 
 fn cid_of(removal: &Removal) -> Vec<u8> {
     removal.pin.as_ref().map(|pin| pin.cid.clone()).unwrap_or_default()
@@ -160,7 +132,7 @@ impl Purger {
             let Some(cursor) = store.cursor() else { continue };
             if log_name(&cursor) != progress.log {
                 progress = Progress { done: 0, ..Progress::at(&cursor) };
-                self.save(&progress);
+                self.save(&progress).await;
             }
             let work = async {
                 self.purge_postponed(cursor.index, &mut progress).await?;
@@ -176,17 +148,13 @@ impl Purger {
         }
     }
 
-    /// Without a record, earlier purges count as done. If they are not, their content goes like other garbage.
     async fn load(&self) -> Progress {
-        if let Some(saved) = std::fs::read_to_string(&self.file).ok().as_deref().and_then(Progress::parse) {
-            return saved;
-        }
         let store = &self.collector.tracker.store;
         let mut position = store.position();
         loop {
             if let Some(cursor) = self.start.clone().or_else(|| store.cursor()) {
-                let progress = Progress::at(&cursor);
-                self.save(&progress);
+                let progress = Progress::load(&self.file, &self.node, &cursor).await;
+                self.save(&progress).await;
                 return progress;
             }
             let _ = tokio::time::timeout(INTERVAL, position.changed()).await;
@@ -194,8 +162,8 @@ impl Purger {
     }
 
     /// A full disk must not hold up the purges that free it.
-    fn save(&self, progress: &Progress) {
-        if let Err(error) = write_atomically(&self.file, progress.text().as_bytes(), PRIVATE) {
+    async fn save(&self, progress: &Progress) {
+        if let Err(error) = progress.save(&self.file, &self.node).await {
             tracing::warn!(%error, file = %self.file.display(), "cannot record which purges are done");
         }
     }
@@ -219,7 +187,10 @@ impl Purger {
             let mut purges = Vec::new();
             for (bytes, purge) in cids.iter().zip(&purged) {
                 let cid = cid_from_bytes(bytes)?;
-                if rows.get(CidBytes::of(bytes)).is_some_and(awaits_unpin) {
+                if let Some(row) = rows.get(CidBytes::of(bytes)).filter(|row| awaits_unpin(row)) {
+                    if purge.index > progress.news_after {
+                        self.approve(row, index).await?;
+                    }
                     progress.postponed.insert(cid);
                 } else if self.node.pin_state(&cid).await? == PinState::NotPinned {
                     purges.push(Purge::new(cid, purge));
@@ -228,9 +199,18 @@ impl Purger {
 
             self.delete(purges, index).await?;
             progress.done = last_index;
-            self.save(progress);
+            self.save(progress).await;
         }
         Ok(false)
+    }
+
+    /// A peer that returns holds its unpins, because the pinset may be older than its disk. A new purge needs no such care.
+    async fn approve(&self, row: &Item, index: u64) -> Result<()> {
+        let is_held = row.hold.is_some() && row.assignment == Assignment::Removed;
+        if is_held && self.last_purge(&cid_from_bytes(&row.cid)?, index).await?.is_some() {
+            self.collector.tracker.approve(std::slice::from_ref(&row.cid)).await?;
+        }
+        Ok(())
     }
 
     /// Purges the roots that have lost their pins, and forgets those that have been pinned again.
@@ -255,7 +235,7 @@ impl Purger {
         self.delete(purges, index).await?;
         if waiting != progress.postponed {
             progress.postponed = waiting;
-            self.save(progress);
+            self.save(progress).await;
         }
         Ok(())
     }
