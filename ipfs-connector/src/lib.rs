@@ -318,6 +318,9 @@ async fn run_with(
     let probe = tracker::probe::Probe { node: node.clone(), health: health.clone(), identity, disks };
     let node_failures = tracker::node_failures::watch(store.clone(), health.clone(), stop());
     tasks.spawn(essential("node failures", node_failures, stop()));
+    let (retried, members, end) = (tracker.clone(), peers.clone(), stop());
+    let retrying = async move { end.race(tracker::new_sources::follow(&retried, &members)).await };
+    tasks.spawn(essential("new sources", retrying.map(drop), stop()));
     if let Some(node) = node.embedded().cloned() {
         let (tracker, watched, end) = (tracker.clone(), node.clone(), stop());
         let following = async move {

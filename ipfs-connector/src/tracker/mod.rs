@@ -19,6 +19,7 @@ mod listing;
 mod look_up;
 pub mod lost_disks;
 mod meter;
+pub mod new_sources;
 pub mod node_failures;
 pub mod owned;
 mod pin_list_cache;

@@ -11,8 +11,8 @@ use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::Tracker;
 use super::queue::update_rows;
+use super::{PAGE, Tracker};
 use crate::error::Result;
 use crate::node::{Check, Findings, NodeError, VerifyEvent};
 use crate::tracker::plan::item::{Assignment, Item};
@@ -91,6 +91,22 @@ impl Tracker {
             update_rows(&self.store, &self.queue, updates).await?;
         }
         Ok(running)
+    }
+
+    /// Repeats the failed attempts of all pins that match, and those that are about to fail.
+    pub async fn retry_all(&self, matches: fn(&Item) -> bool) -> Result<()> {
+        let mut after = CidBytes::default();
+        let mut running = Vec::new();
+        loop {
+            let unfinished = TrackerStatus::PinError.bit() | TrackerStatus::PinQueued.bit();
+            let items = self.store.page(&after, unfinished, PAGE).await?;
+            let Some(last) = items.last() else { break };
+            after.clone_from(&last.cid);
+            running.extend(self.retry_failed(items.into_iter().filter(matches).map(|item| item.cid).collect()).await?);
+        }
+        let tracker = self.clone();
+        tokio::spawn(async move { tracker.retry_after_attempts(running).await });
+        Ok(())
     }
 
     /// Waits for running attempts, and repeats those that fail. They may have looked for a block before it arrived.

@@ -36,6 +36,54 @@ async fn a_removed_peer_rejoins_after_a_change_of_the_secret_and_unpins_nothing(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_purge_reaches_a_peer_that_rejoins_and_spares_its_other_pins() {
+    let cluster = start(3).await;
+    let (first, third) = (&cluster.peer(0).folder, &cluster.peer(2).folder);
+    let purged = upload_to(&cluster, &[2], 1).await;
+    let removed = upload_to(&cluster, &[2], 2).await;
+    let pinned_again = upload_to(&cluster, &[2], 3).await;
+    cluster.peer(2).stop().await;
+    cluster.leader(&[0, 1]).await;
+    for cid in [&pinned_again, &purged] {
+        ctl_prints(first, &["pin", "rm", "--no-status", "--purge", cid]).await;
+    }
+    ctl_prints(first, &["peers", "rm", "--force", "peer2"]).await;
+    ctl_prints(first, &["pin", "add", "--no-status", &pinned_again]).await;
+    for cid in [&pinned_again, &removed] {
+        ctl_prints(first, &["pin", "rm", "--no-status", cid]).await;
+    }
+
+    ctl_prints(third, &["rejoin", "--force", &invite(&cluster, &[]).await]).await;
+    let _running = daemon(third, &[]);
+
+    eventually("the purge", || async { progress(stored::intact(cluster.peer(2), &[1, 2, 3])) == [2, 3] }).await;
+    let held = ctl_prints(first, &["approve"]).await;
+    assert!(held.contains(&removed) && held.contains(&pinned_again) && !held.contains(&purged), "{held}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_without_a_source_is_tried_again_when_its_only_copy_rejoins() {
+    let retries = vec![
+        ("ipfs_connector.ipfshttp.pin_timeout", serde_json::json!("2s")),
+        ("pin_tracker.stateless.first_retry_delay", serde_json::json!("1h")),
+    ];
+    let cluster = crate::repin::start(3, [crate::repin::settings("10m"), retries].concat()).await;
+    let (first, third) = (&cluster.peer(0).folder, &cluster.peer(2).folder);
+    let only = upload_to(&cluster, &[2], 1).await;
+    cluster.peer(2).stop().await;
+    cluster.leader(&[0, 1]).await;
+    ctl_prints(first, &["repin", "pause"]).await;
+    ctl_prints(first, &["peers", "rm", "--force", "peer2"]).await;
+    ctl_prints(first, &["pin", "move", "--no-status", "--to", "peer1", &only]).await;
+    wait_for_text(first, &["status", &only], "PIN_ERROR").await;
+
+    ctl_prints(third, &["rejoin", "--force", &invite(&cluster, &[]).await]).await;
+    let _running = daemon(third, &[]);
+
+    wait_until_pinned(&cluster, &only, &cluster.peer(1).peer_id.to_string()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_approval_spares_the_last_copy_of_a_listed_pin() {
     let cluster = start(3).await;
     let (first, third) = (&cluster.peer(0).folder, &cluster.peer(2).folder);
