@@ -79,6 +79,9 @@ enum Occasion {
     Automatic,
 }
 
+/// An upload may have become a kept one on another peer, which only the leader knows.
+const NOT_ASKED: &str = "spared some uploads without a pin, because the leader could not be asked about them";
+
 impl Collector {
     pub fn new(tracker: Tracker, holds: Holds, channels: Channels, peers: PeersHandle) -> Collector {
         Collector { tracker, holds, channels, peers, unstored: UnstoredPins::default() }
@@ -89,9 +92,8 @@ impl Collector {
     pub async fn collect(&self) -> Result<(String, GcEvents)> {
         self.compare_holds().await;
         let Some(node) = self.tracker.node.embedded() else {
-            // Without a leader, they stay until the next collection.
-            let _ = self.holds.end_kept_leases().await;
-            return Ok((String::new(), self.tracker.node.gc(self.keep_for_operator().await?.roots)));
+            let note = if self.holds.end_kept_leases().await.is_ok() { "" } else { NOT_ASKED };
+            return Ok((note.to_owned(), self.tracker.node.gc(self.keep_for_operator().await?.roots)));
         };
         self.keep_for_operator().await?;
         if node.store().keeps_inherited().await.map_err(NodeError::from)? {

@@ -25,7 +25,7 @@ use pinfold_proto::types::Pin;
 use prost::Message as _;
 use tokio::time::{Instant, timeout};
 
-use super::{Collector, UNFINISHED};
+use super::{Collector, NOT_ASKED, UNFINISHED};
 use crate::error::Result;
 use crate::tracker::plan::item::{Assignment, PinsetEntry};
 use crate::tracker::{PAGE, Tracker};
@@ -121,8 +121,7 @@ impl Collector {
     /// a note about these.
     pub(super) async fn release_kept(&self) -> Result<String> {
         let table = &self.holds.table;
-        // Without a leader, an upload that has become a kept one stays until the next collection.
-        let _ = self.holds.learn_expiries().await;
+        let mut notes = Vec::from_iter(self.holds.learn_expiries().await.err().map(|_| NOT_ASKED.to_owned()));
         let mut spared = None;
         let mut staying = 0;
         for stage in Stage::UNPINNED {
@@ -137,14 +136,14 @@ impl Collector {
                 table.end(&page.iter().map(|hold| hold.id).collect::<Vec<_>>(), Release::Unpinned).await?;
             }
         }
-        if staying == 0 {
-            return Ok(String::new());
+        if staying > 0 {
+            let uploads = count(staying, "upload");
+            notes.push(format!(
+                "spared {uploads} without a pin, because unfinished pins of the same users may need the blocks; \
+                 see `ctl status --filter error,queued,pinning`"
+            ));
         }
-        let uploads = count(staying, "upload");
-        Ok(format!(
-            "spared {uploads} without a pin, because unfinished pins of the same users may need the blocks; \
-             see `ctl status --filter error,queued,pinning`"
-        ))
+        Ok(notes.join("; "))
     }
 
     /// The users of the pins of which this peer lacks blocks, while another one may have their roots.

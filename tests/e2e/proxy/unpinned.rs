@@ -376,6 +376,22 @@ async fn a_collection_ends_a_record_that_has_become_a_kept_one_on_another_peer()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_collection_without_a_leader_says_that_it_has_spared_uploads() {
+    let settings = vec![("consensus.raft.wait_for_leader_timeout", json!("1s"))];
+    let cluster = start_peers(2, settings).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, content::bytes(1, 1000)).unwrap();
+    ctl(&cluster, 0, &["add", "--no-pin", "--replication=2", file.path().to_str().unwrap()], "").await;
+    let notes_of_collection = async || cluster.run_ctl(0, &["ipfs", "gc", "--local"]).await.2;
+    assert!(!notes_of_collection().await.contains("spared"));
+
+    cluster.peer(1).kill().await;
+
+    let notes = notes_of_collection().await;
+    assert!(notes.contains("the leader could not be asked"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_deployment_that_fits_deletes_nothing() {
     let cluster = with_tenants().await;
     let kept = Rpc(&cluster, BOB).add("pin=false", 1, MB).await.unwrap();
