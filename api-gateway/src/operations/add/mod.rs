@@ -3,6 +3,7 @@
 
 mod blocks;
 mod car;
+mod change;
 mod confirm;
 pub(super) mod for_edits;
 mod hash_only;
@@ -112,14 +113,7 @@ pub struct Done {
     /// What the CAR files have contained. Zero for other uploads.
     pub car: CarStats,
     /// Empty unless `reports_change` is set.
-    pub change: Change,
-}
-
-/// What the user asks for of the root after an upload, and before it.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Change {
-    pub request: Option<types::OwnerOptions>,
-    pub earlier_request: Option<types::OwnerOptions>,
+    pub change: change::Change,
 }
 
 /// The number and the total size of blocks, including repeated ones.

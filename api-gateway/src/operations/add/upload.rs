@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use pinfold_common::model::names::{holding_name, payer};
 use pinfold_common::model::pin::Privacy;
-use pinfold_common::model::requests::Requests;
 use pinfold_common::model::reservation::{hash_for_edit, hash_of_dags};
 use pinfold_proto::connector::{PutBlocks, UploadTerms};
 
@@ -20,6 +19,7 @@ use pinfold_proto::types;
 use tokio::sync::mpsc;
 use tracing::Instrument as _;
 
+use super::change::{Change, OwnRequests};
 use super::measure::Size;
 use super::memory::Budget;
 use super::pinning::Pinning;
@@ -30,7 +30,7 @@ use super::repeats::Repeats;
 use super::reservation::{Reservation, Terms};
 use super::secrecy;
 use super::sink::{Sink, Stored};
-use super::{AddContext, AddParams, CarStats, Change, Done, Event, Format};
+use super::{AddContext, AddParams, CarStats, Done, Event, Format};
 
 /// Timeout for a client that accepts no events.
 const OUTPUT_DEADLINE: Duration = Duration::from_secs(300);
@@ -307,9 +307,10 @@ impl Upload {
     }
 
     /// What the owner of the upload has asked for of this pin.
-    fn own_request(&self, pin: &types::Pin) -> Option<types::OwnerOptions> {
+    /// `None` unless the client wants to know what the upload changes.
+    fn own_requests(&self) -> Option<OwnRequests<'_>> {
         let owner = self.owner().map_or("", |owner| &owner.user);
-        Requests::of(pin).of_owner(owner).map(|request| request.to_entry())
+        self.params.reports_change.then_some(OwnRequests { target: self.context.target.as_ref(), owner })
     }
 
     fn options(&self) -> PinOptions {
@@ -502,7 +503,10 @@ impl Upload {
             size_bytes: dag_bytes.unwrap_or((self.size.bytes + self.skipped_bytes) / (roots.len() as u64 + 1)),
             ..self.reservation.as_ref().map(Reservation::for_pin).unwrap_or_default()
         };
-        let earlier = if self.params.reports_change { self.context.target.find_pin(&root).await } else { Ok(None) };
+        let mut change = Change::default();
+        if let Some(own) = self.own_requests() {
+            change = own.before(root, roots.to_vec()).await;
+        }
         let failed_peers: Vec<PeerId> = failed.iter().map(|(peer, _)| *peer).collect();
         let request = PinRequest {
             options,
@@ -548,10 +552,9 @@ impl Upload {
             Ok(_) => self.end(&receivers.iter().map(|receiver| receiver.peer).collect::<Vec<_>>()).await,
         }
         let pinned = pinned?;
-        let change = Change {
-            request: self.params.reports_change.then(|| self.own_request(&pinned.pin.clone().into())).flatten(),
-            earlier_request: earlier.ok().flatten().and_then(|pin| self.own_request(&pin)),
-        };
+        if let Some(own) = self.own_requests() {
+            change = own.after(change, &pinned.pin.clone().into()).await;
+        }
         failed.extend(pinned.failed);
         Ok(Done {
             root,

@@ -41,6 +41,16 @@ pub fn upload(root: &Cid, done: &api::Done, file_name: Option<&str>) {
     if let Some(earlier) = done.earlier_request.as_ref().map(request) {
         changes(root, &earlier, &now, file_name, Timestamp::now()).iter().for_each(output::note);
     }
+    for other in &done.other_roots {
+        let requests = other.earlier_request.as_ref().map(request).zip(other.request.as_ref().map(request));
+        if let Some((root, (earlier, now))) = Cid::try_from(other.root.as_slice()).ok().zip(requests) {
+            changes(&root, &earlier, &now, None, Timestamp::now()).iter().for_each(output::note);
+        }
+    }
+    if done.more_pinned_roots > 0 {
+        let roots = output::count(done.more_pinned_roots, "further root");
+        output::note(format_args!("you had pinned {roots} before; these pins now have the options of this upload too"));
+    }
 }
 
 fn label(request: &Request) -> &str {

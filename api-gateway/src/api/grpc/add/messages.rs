@@ -24,6 +24,8 @@ pub(super) fn done(done: Done) -> api::Done {
         failed: failed.collect(),
         request: done.change.request,
         earlier_request: done.change.earlier_request,
+        other_roots: done.change.other_roots,
+        more_pinned_roots: done.change.more_pinned_roots,
     }
 }
 
