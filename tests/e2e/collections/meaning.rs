@@ -1,5 +1,6 @@
 //! A word means the caller's own thing, and a command says what it has weakened.
 
+use ipfs_unixfs::codec::RAW;
 use pinfold_tests::cluster::TestCluster;
 
 use super::Keeper;
@@ -48,6 +49,11 @@ async fn a_second_upload_says_what_it_changes_and_its_advice_takes_that_back() {
     let after = pin().await;
     assert_eq!((after.name, after.expire_at), (before.name, before.expire_at));
     assert_eq!(keeper.ok("ctl add -Q f").await.errors, "");
+
+    keeper.write("two.car", crate::bad_inputs::cars::car_with_roots(&[(RAW, b"one"), (RAW, b"two")], 2));
+    keeper.ok("ctl add -Q --format car --name first two.car").await;
+    let notes = keeper.ok("ctl add -Q --format car --name second two.car").await.errors;
+    assert_eq!(notes.matches("that pin is now named 'second'").count(), 2, "{notes}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,6 +71,7 @@ async fn a_local_folder_is_not_mistaken_for_its_pin_or_for_an_emptied_one() {
     keeper.ok(publish).await;
     assert!(keeper.run(&format!("mkdir letters && ctl diff {cid} letters")).await.errors.contains("write ./letters"));
     keeper.fails(&format!("mv photos disk && mkdir -p photos/mount && {publish}"), "mount its disk").await;
+    keeper.fails(&format!("XDG_CACHE_HOME=$PWD/other-cache {publish}"), "mount its disk").await;
     keeper.ok(&format!("{publish} --force")).await;
     keeper.ok(&format!("mkdir photos/more && {publish}")).await;
     let history = keeper.ok("ctl --enc json name history letters").await.out;

@@ -12,12 +12,20 @@ pub struct SourceFolder {
     path: PathBuf,
     /// What distinguishes it from other directories that are at the same path at other times.
     identity: String,
-    /// The files with the identity from the last run: for the path as it is given, and without its links.
-    records: [PathBuf; 2],
+    /// The files with the identity from the last run: for the path as it is given, and without its links. There are none
+    /// without a cache.
+    records: Vec<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Plausible,
+    /// It has no files, and nothing says whether earlier versions came from the same directory.
+    EmptyAndUnknown,
 }
 
 impl SourceFolder {
-    /// `None` if this is no folder, or if there is no cache.
+    /// `None` if this is no folder.
     pub fn of(path: &Path) -> Option<SourceFolder> {
         let folder = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_dir)?;
         // The inode of a deleted directory may be used again.
@@ -27,22 +35,32 @@ impl SourceFolder {
             key.add(place.as_os_str().as_encoded_bytes());
             Some(CacheFile::of(key.finish())?.beside("folder"))
         };
-        let records =
-            [record(std::path::absolute(path).ok()?.components().collect())?, record(path.canonicalize().ok()?)?];
+        let places = [std::path::absolute(path).ok()?.components().collect(), path.canonicalize().ok()?];
+        let records = places.into_iter().filter_map(record).collect();
         Some(SourceFolder { path: path.to_owned(), identity, records })
     }
 
     /// Fails if the folder has no files, and is another directory than in the last run.
-    pub fn check(&self, walk: &Walk) -> Outcome {
-        let is_another = self.records.iter().flat_map(std::fs::read_to_string).any(|earlier| earlier != self.identity);
+    pub fn check(&self, walk: &Walk) -> Outcome<Verdict> {
+        let earlier: Vec<String> = self.records.iter().flat_map(std::fs::read_to_string).collect();
+        let is_another = earlier.iter().any(|earlier| *earlier != self.identity);
         // The first file ends the walk with an error. So does an entry that cannot be read, which the upload reports.
         let stop_at_file = |found: &super::Found| if found.metadata.is_dir() { Ok(()) } else { Err(Failure::Exit(0)) };
-        if is_another && walk.visit(&self.path, stop_at_file).is_ok() {
-            let why = "nothing was published, because the folder has no files, and is not the directory that was read \
-                       last time; mount its disk, or add --force to publish an empty version";
-            return Err(failed(&self.path, why));
+        if (!is_another && !earlier.is_empty()) || walk.visit(&self.path, stop_at_file).is_err() {
+            Ok(Verdict::Plausible)
+        } else if is_another {
+            Err(self.refusal("is not the directory that was read last time"))
+        } else {
+            Ok(Verdict::EmptyAndUnknown)
         }
-        Ok(())
+    }
+
+    pub fn refusal(&self, doubt: &str) -> Failure {
+        let why = format!(
+            "nothing was published, because the folder has no files, and {doubt}; mount its disk, or add --force to \
+             publish an empty version"
+        );
+        failed(&self.path, why)
     }
 
     /// The cache reports it if its folder cannot be written.

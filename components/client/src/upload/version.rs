@@ -17,7 +17,7 @@ use super::inputs::{Input, total_size};
 use super::own_key::OwnKey;
 use super::recipe::Recipe;
 use super::sending::{Sending, Sizes, Source, Summary};
-use super::source_folder::SourceFolder;
+use super::source_folder::{SourceFolder, Verdict};
 use super::steps::Step;
 use super::tally::Tally;
 use super::unchanged::CacheFile;
@@ -41,6 +41,7 @@ pub struct Publication {
     reading: Reading,
     total_bytes: Option<u64>,
     source: Option<SourceFolder>,
+    verdict: Verdict,
 }
 
 impl Publication {
@@ -50,9 +51,10 @@ impl Publication {
             check_single_root(&path)?;
         }
         let source = SourceFolder::of(&path);
-        if let Some(source) = source.as_ref().filter(|_| !publish.force) {
-            source.check(&walk)?;
-        }
+        let verdict = match &source {
+            Some(source) if !publish.force => source.check(&walk)?,
+            Some(_) | None => Verdict::Plausible,
+        };
         let input = Input::Path { path, name: publish.name.clone().into() };
         let mut content = Content { inputs: vec![input], walk, recipe, cache: None };
         content.cache = CacheFile::of(content.key());
@@ -63,7 +65,7 @@ impl Publication {
                 None => total_size(&content.inputs, &content.walk)?,
             };
         let reading = if content.can_be_read_again() { reading } else { Reading::All };
-        Ok(Publication { publish, content: Arc::new(content), reading, total_bytes, source })
+        Ok(Publication { publish, content: Arc::new(content), reading, total_bytes, source, verdict })
     }
 
     /// The size of the files, or that of the previous run.
@@ -75,6 +77,11 @@ impl Publication {
     pub async fn run(self, client: &mut Client, progress: Arc<dyn Progress>) -> Outcome<(Name, Summary)> {
         if self.publish.settings.as_ref().is_some_and(|settings| settings.private()) {
             client.require_privacy().await?;
+        }
+        if let Some(source) = self.source.as_ref().filter(|_| self.verdict == Verdict::EmptyAndUnknown)
+            && has_files(client, &self.publish.name).await?
+        {
+            return Err(source.refusal("the current version has some"));
         }
         let mut published = self.send(client, self.total_bytes, progress.clone()).await;
         // The peers were chosen for the size of the previous run. Others may have room for the present one.
@@ -112,6 +119,13 @@ impl Publication {
             Some((Uploaded::Pinned(_), _)) => Err(Failure::local("reading the answer", "the name is missing")),
             None => send_everything(client, publish.clone(), content, tally.progress.as_ref()).await,
         }
+    }
+}
+
+async fn has_files(client: &Client, name: &str) -> Outcome<bool> {
+    match client.names().get(api::NameRequest { name: name.to_owned() }).await {
+        Err(status) if status.code() == tonic::Code::NotFound => Ok(false),
+        found => Ok(found?.into_inner().versions.first().is_some_and(|current| !current.is_empty)),
     }
 }
 
