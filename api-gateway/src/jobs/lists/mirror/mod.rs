@@ -42,39 +42,37 @@ const RANK: &str = "rank";
 /// Records the result in the name, also after a failure. `name` has been read at the log index `read_index`, or later.
 pub async fn update(operations: &Operations, name: &Name, read_index: u64, run: &Run) -> Result<Progress> {
     let mirroring = name.mirroring.clone().unwrap_or_default();
-    let mut mirror = Mirror { operations, name, read_index, part: mirroring.part.clone().unwrap_or_default() };
+    let mut mirror =
+        Mirror { operations, name: name.clone(), read_index, part: mirroring.part.clone().unwrap_or_default() };
     let updated = mirror.update(&mirroring, run).await;
-    mirror.part.problem = updated.as_ref().err().map(|error| error.message.clone()).unwrap_or_default();
-    if mirroring.part.as_ref() != Some(&mirror.part) {
-        let mirrored = Mirrored { name: name.name.clone(), part: Some(mirror.part) };
-        operations.cluster.change_name_as_read(name, Change::Mirrored(mirrored)).await?;
-    }
+    let problem = updated.as_ref().err().map(|error| error.message.clone()).unwrap_or_default();
+    mirror.report(MirrorPart { problem, ..mirror.part.clone() }).await?;
     updated
 }
 
 struct Mirror<'a> {
     operations: &'a Operations,
-    name: &'a Name,
+    /// As it was read, but with the last report.
+    name: Name,
     read_index: u64,
     part: MirrorPart,
 }
 
 impl Mirror<'_> {
     async fn update(&mut self, mirroring: &Mirroring, run: &Run) -> Result<Progress> {
-        let list = current(self.name);
         let (file_bytes, listed) = self.measure_list().await?;
         run.count(listed.pins);
         let own = self.operations.cluster.view().peerset.cluster_id.clone();
         let order = Order::new(own, mirroring.slice, listed.bytes);
         let held = self.held(&order, run).await?;
-        let is_approved = mirroring.approved == list;
+        let is_approved = mirroring.approved == current(&self.name);
         let budget_bytes = budget(mirroring.space_bytes, file_bytes);
 
         let mut splitter = Splitter::new(&order, &held, budget_bytes, listed.bytes);
         if is_approved {
             splitter.break_up_whole_folders();
         }
-        let (_, mut entries) = read_list(self.operations, list).await?;
+        let (_, mut entries) = read_list(self.operations, current(&self.name)).await?;
         while let Some(entry) = entries.try_next().await? {
             splitter.push(&entry);
         }
@@ -115,10 +113,8 @@ impl Mirror<'_> {
             plan.unpin.retain(|id| folders.binary_search(id).is_err());
             plan.is_waiting = true;
         }
-        self.unpin(&order, &plan).await?;
-        if !is_approved {
-            history.note_removals(plan.removed_pins, now);
-        }
+        let counted = if is_approved { 0 } else { plan.removed_pins };
+        self.unpin_and_count(&order, &plan, counted, &mut history).await?;
         self.describe(listed, &parts, budget_bytes);
         history.store(&mut self.part);
         self.part.pins = plan.kept.pins;
@@ -138,7 +134,7 @@ impl Mirror<'_> {
 
     /// Returns the size of the list's file, and the sum of its lines.
     async fn measure_list(&self) -> Result<(u64, Amount)> {
-        let (file_bytes, mut entries) = read_list(self.operations, current(self.name)).await?;
+        let (file_bytes, mut entries) = read_list(self.operations, current(&self.name)).await?;
         let mut listed = Amount::default();
         while let Some(entry) = entries.try_next().await? {
             if listed.pins == MAX_PINS {
@@ -151,7 +147,7 @@ impl Mirror<'_> {
 
     /// Returns the pins of this mirror, sorted by ID.
     async fn held(&self, order: &Order, run: &Run) -> Result<Vec<Held>> {
-        let holder = part_holder(self.name).user;
+        let holder = part_holder(&self.name).user;
         let mut held = Vec::new();
         let mut pins = pins(self.operations).await?;
         while let Some(pin) = pins.try_next().await? {
@@ -178,7 +174,7 @@ impl Mirror<'_> {
     /// If the list is new, notes what the mirror had of the previous one.
     fn history(&self, held: &[Held], now_seconds: i64) -> History {
         let mut history = History::of(&self.part, now_seconds);
-        if self.part.list == current(self.name) {
+        if self.part.list == current(&self.name) {
             return history;
         }
         let mut complete = Amount::default();
@@ -198,7 +194,7 @@ impl Mirror<'_> {
     }
 
     fn describe(&mut self, listed: Amount, parts: &Parts, budget_bytes: u64) {
-        self.part.list = current(self.name).to_vec();
+        self.part.list = current(&self.name).to_vec();
         self.part.list_pins = listed.pins;
         self.part.list_bytes = listed.bytes;
         self.part.list_parts = if parts.split_folders == 0 { 0 } else { parts.candidates.len() as u64 };
@@ -221,7 +217,7 @@ impl Mirror<'_> {
         if plan.pin.is_empty() {
             return Ok(());
         }
-        let (_, entries) = read_list(self.operations, current(self.name)).await?;
+        let (_, entries) = read_list(self.operations, current(&self.name)).await?;
         let inner = stream::iter(&parts.inner).map(|cid| cid_from_bytes(cid));
         let mut cids = entries.map_ok(|entry| entry.cid).chain(inner).boxed();
         let mut is_done = vec![false; plan.pin.len()];
@@ -274,7 +270,33 @@ impl Mirror<'_> {
         PinRequest { options, max_depth: mode.depth(), ..PinRequest::new(cid) }
     }
 
-    async fn unpin(&self, order: &Order, plan: &Plan) -> Result<()> {
+    async fn report(&mut self, part: MirrorPart) -> Result<()> {
+        if self.name.mirroring.as_ref().and_then(|mirroring| mirroring.part.as_ref()) != Some(&part) {
+            let mirrored = Mirrored { name: self.name.name.clone(), part: Some(part.clone()) };
+            self.operations.cluster.change_name_as_read(&self.name, Change::Mirrored(mirrored)).await?;
+            self.name.mirroring.get_or_insert_default().part = Some(part);
+        }
+        Ok(())
+    }
+
+    /// Reports the `counted` removals before it makes them, so that no failure keeps them out of the daily count.
+    async fn unpin_and_count(&mut self, order: &Order, plan: &Plan, counted: u64, history: &mut History) -> Result<()> {
+        let now = Timestamp::now().seconds;
+        if counted > 0 {
+            let (mut planned, mut part) = (history.clone(), self.part.clone());
+            planned.note_removals(counted, now);
+            planned.store(&mut part);
+            self.report(part).await?;
+        }
+        let mut sent = 0;
+        let unpinned = self.unpin(order, plan, &mut sent).await;
+        history.note_removals(if unpinned.is_ok() { counted } else { counted.min(sent) }, now);
+        history.clone().store(&mut self.part);
+        unpinned
+    }
+
+    /// Adds to `sent` the number of unpins that may have taken effect.
+    async fn unpin(&self, order: &Order, plan: &Plan, sent: &mut u64) -> Result<()> {
         if plan.unpin.is_empty() {
             return Ok(());
         }
@@ -282,7 +304,12 @@ impl Mirror<'_> {
         let cids: Vec<Vec<u8>> =
             all.try_filter(|cid| ready(plan.unpin.binary_search(&order.id(cid)).is_ok())).try_collect().await?;
         for batch in cids.chunks(PINS_AT_ONCE) {
-            self.change_pins(Vec::new(), batch.to_vec()).await?;
+            let unpinned = self.change_pins(Vec::new(), batch.to_vec()).await;
+            // The leader rejects a batch before its first unpin.
+            if !unpinned.as_ref().is_err_and(|error| error.code == Code::Rejected) {
+                *sent += batch.len() as u64;
+            }
+            unpinned?;
         }
         Ok(())
     }
@@ -290,6 +317,6 @@ impl Mirror<'_> {
     async fn change_pins(&self, pins: Vec<PinRequest>, unpins: Vec<Vec<u8>>) -> Result<()> {
         let pins = pins.into_iter().map(Into::into).collect();
         let change = MirrorPins { name: self.name.name.clone(), pins, unpins, read_index: self.read_index };
-        self.operations.cluster.change_name_as_read(self.name, Change::MirrorPins(change)).await
+        self.operations.cluster.change_name_as_read(&self.name, Change::MirrorPins(change)).await
     }
 }
