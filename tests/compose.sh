@@ -141,6 +141,14 @@ exec 3<>"/dev/tcp/127.0.0.1/$gateway"
 printf 'GET /ipfs/%s HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n' "$cid" >&3
 timeout 60 tail -c 1000000 <&3 | cmp - "$work/zeros"
 
+echo "compose: starting again without the volume of the first peer"
+compose down >>"$work/up.log" 2>&1
+docker volume rm "${project}_peer0" >/dev/null
+compose up -d >>"$work/up.log" 2>&1 || { tail -n 40 "$work/up.log"; exit 1; }
+has_pin() { target/debug/ctl --host "127.0.0.1:$port" pin ls 2>&1 | grep -q "$cid"; }
+for _ in $(seq 180); do has_pin && break; sleep 1; done
+has_pin || { echo "compose: the first peer has not joined the cluster again"; exit 1; }
+
 echo "compose: starting one container from environment variables and an empty volume"
 ANNOUNCE=x compose -f deploy/compose.peer.yml config -q
 ANNOUNCE=x compose -f deploy/compose.embedded.yml config -q
