@@ -1,10 +1,22 @@
 //! Uploads a folder, and waits until two peers have a complete copy: `cargo run -- <folder>`
 
+use std::process::ExitCode;
+
 use pinfold_client::upload::Upload;
 use pinfold_client::{Client, Settings};
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+async fn main() -> ExitCode {
+    match pin_folder().await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn pin_folder() -> Result<(), Box<dyn std::error::Error>> {
     let folder = std::env::args().nth(1).ok_or("usage: pin-folder <folder>")?;
     let mut client = Client::connect(Settings::from_environment()?).await?;
 

@@ -65,6 +65,9 @@ async fn the_example_in_rust_ends_when_two_peers_have_the_folder() {
     let root = output.lines().find_map(|line| line.strip_prefix("added ")).expect("the CID");
     assert_eq!(cluster.ctl_prints(0, &["status", root]).await.matches("PINNED").count(), 2);
     assert_eq!(cluster.ctl_prints(1, &["cat", &format!("{root}/day/note.txt")]).await, "kept twice");
+
+    let (is_done, output) = shell(folder.path(), &format!("{line}-missing"), variables).await;
+    assert!(!is_done && output.contains("album-missing") && !output.contains('{'), "{output}");
 }
 
 /// Runs the examples of the source tree in `source`. `token` is empty if the cluster has no users.
