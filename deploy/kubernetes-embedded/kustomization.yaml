@@ -7,5 +7,5 @@ kind: Kustomization
 resources: [../kubernetes]
 components:
   - ../kubernetes/embedded
-  # Several volumes for the content of each peer: see docs/guides/containers.md.
+  # Several volumes for the content of each peer: see docs/guides/kubernetes.md.
   #- ../kubernetes/disks

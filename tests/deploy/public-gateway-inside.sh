@@ -52,7 +52,7 @@ mkdir /tmp/dist
 echo 'Hello, visitor' > /tmp/dist/index.html
 echo '/old /index.html 200' > /tmp/dist/_redirects
 cid=$(ctl add -Q -r /tmp/dist)
-run_guide docs/guides/ipfs-network.md
+run_guide docs/guides/public-gateway.md
 eventually visit "https://gateway.example.com/ipfs/$cid/"
 visit "https://gateway.example.com/ipfs/$cid/" | grep 'Hello, visitor'
 visit --head "http://gateway.example.com/ipfs/$cid/" | grep -i "^location: https://gateway.example.com/ipfs/$cid/"

@@ -42,7 +42,7 @@ END
 
 password='correct horse'
 PATH=$work/bin:$(realpath "$programs"):$PATH
-sed 's|https://chat.example.org|http://10.0.0.100:8000|' docs/guides/three-machines.md > "$work/guide.md"
+sed 's|https://chat.example.org|http://10.0.0.100:8000|' docs/guides/{three-machines,packages}.md > "$work/guide.md"
 build_package
 run_guide "$work/guide.md" "$password"
 

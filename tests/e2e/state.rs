@@ -1,4 +1,4 @@
-//! Tests that a cluster's state can be exported, backed up and restored as docs/guides/backups.md describes.
+//! Tests that a cluster's state can be exported, backed up and restored as docs/guides/pinset.md describes.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Runs the guide "Keep a collection".
+//! Runs the guide "Archive a large folder".
 
 use pinfold_tests::cluster::TestCluster;
 
@@ -15,7 +15,7 @@ async fn the_guide_keeps_a_collection() {
 
     let mut printed = String::new();
     let mut versions = 0;
-    for command in guide_commands("collections.md") {
+    for command in guide_commands("archive.md") {
         if command.starts_with("ctl publish") {
             versions += 1;
             keeper.write("letters/1920/b.tif", format!("scan {versions}"));

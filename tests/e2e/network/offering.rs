@@ -27,7 +27,7 @@ fn without_prompts(commands: &str, api: &str) -> String {
 
 /// Runs the commands of one section in a shell, after `setup`, and returns what they print.
 async fn run_section(cluster: &TestCluster, folder: &Path, title: &str, setup: &str) -> String {
-    let guide = std::fs::read_to_string(root().join("docs/guides/users.md")).unwrap();
+    let guide = std::fs::read_to_string(root().join("docs/guides/tenants.md")).unwrap();
     let section =
         guide.split("\n##").find(|section| section.trim_start_matches(['#', ' ']).starts_with(title)).unwrap();
     let commands: String = section.split("```").skip(1).step_by(2).collect();
