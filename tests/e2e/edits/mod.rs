@@ -326,3 +326,27 @@ async fn an_edit_does_not_wait_for_a_frozen_holder() {
     connector.signal(Signal::CONT).unwrap();
     assert!(cluster.ctl_prints(frozen, &["ls", "shared"]).await.contains("late"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_whose_only_holder_drains_is_edited_and_has_one_pin_for_its_burst() {
+    let cluster = TestCluster::start(2).await;
+    let local = tempfile::tempdir().unwrap();
+    write(local.path(), "first", "first");
+    let publish = ["publish", "--replication=1", "notes", local.path().to_str().unwrap()];
+    let root = cid_of(&cluster.ctl_json(0, &publish).await);
+    cluster.settle().await;
+    let holder = cluster.rest(0).allocations().await.remove(&root).unwrap().allocations.unwrap().remove(0);
+    cluster.ctl_prints(0, &["repin", "pause"]).await;
+    cluster.ctl_prints(0, &["peers", "drain", &holder]).await;
+
+    for number in 0..5 {
+        let put = Request::new("PUT", &format!("/dav/notes/{number}")).body("text/plain", number.to_string());
+        assert_eq!(put.send(&cluster.peer(0).api).await.unwrap().status, 201);
+        // The published version, and the current one.
+        assert_eq!(cluster.rest(0).allocations().await.len(), 2);
+    }
+
+    for (path, text) in [("notes/first", "first"), ("notes/4", "4")] {
+        assert_eq!(cluster.ctl_prints(1, &["cat", path]).await, text);
+    }
+}

@@ -1,5 +1,9 @@
 //! No peer creates a cluster by accident.
 
+use pinfold_common::machine::member::{JOINING_FILE, Member};
+use pinfold_test_support::wait::eventually;
+use pinfold_tests::cluster::TestCluster;
+
 use crate::daemon::stop;
 
 use super::{Machine, copy_folder, ctl, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_ready};
@@ -40,6 +44,22 @@ async fn a_used_disk_founds_a_cluster_only_on_request_and_its_pins_are_named_as_
     ctl_prints(&new.folder, &["init", "--found"]).await;
     wait_until_ready(&new.folder).await;
     wait_for_text(&new.folder, &["approve"], "belong to another cluster").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consensus_service_that_starts_by_itself_founds_no_cluster_on_a_used_disk() {
+    let cluster = start(1).await;
+    upload_to(&cluster, &[0], 1).await;
+    cluster.peer(0).stop().await;
+    let new = Machine::init(&[]).await;
+    let _ = std::fs::remove_dir_all(new.folder.join("ipfs"));
+    copy_folder(&cluster.peer(0).folder.join("ipfs"), &new.folder.join("ipfs"));
+
+    let mut service = tokio::process::Command::new(TestCluster::ctl().with_file_name("consensus-svc"));
+    let _running = service.arg("--config").arg(&new.folder).kill_on_drop(true).spawn().unwrap();
+
+    eventually("the decision to wait", || async { new.folder.join(JOINING_FILE).exists() }).await;
+    assert!(Member::load(&new.folder).unwrap().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -544,6 +544,20 @@ fn scheduled_backups_without_the_keys_of_names_are_advice() {
         schedule(facts);
         facts.names = Ok(vec![Name { has_key: true, ..Name::default() }]);
     });
+    let only_listed = judged(|facts| {
+        schedule(facts);
+        facts.names = Ok(vec![Name { has_key: true, is_only_listed: true, ..Name::default() }]);
+    });
+    assert!(only_listed.findings.is_empty());
+}
+
+#[test]
+fn a_maintenance_is_named_with_the_command_that_ends_it() {
+    let finding = expect(&[("maintenance", Advice)], |facts| {
+        let peer_id = facts.oslo().to_bytes();
+        facts.repairs().peers.push(PeerRepin { peer_id, maintenance_until_seconds: NOW + 60, ..PeerRepin::default() });
+    });
+    assert_eq!(finding.command, "ctl peers maintenance oslo --end");
 }
 
 #[test]
