@@ -1,5 +1,5 @@
 //! Backups of the pinset together with its content, in a folder or in S3. `ctl backup` and the schedule in the gateway
-//! use it. docs/reference/storage.md describes the files.
+//! use it. docs/reference/backups.md describes the files.
 //!
 //! A *target* contains *packs*, which are CAR files of blocks, and *snapshots*, each with the pinset of one moment. All
 //! snapshots share the packs. Files are only added and deleted, and a snapshot exists only once all its packs do. An

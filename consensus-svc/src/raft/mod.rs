@@ -20,7 +20,7 @@
 //! After a disk error, openraft stops and [`Node::failed`] returns. The process must then end. A leader
 //! whose disk hangs without an error transfers its leadership.
 //!
-//! `docs/reference/cluster.md` explains what clients can rely on.
+//! `docs/reference/consistency.md` explains what clients can rely on.
 
 mod background;
 mod config;

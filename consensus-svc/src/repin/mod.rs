@@ -8,7 +8,7 @@
 //!
 //! Each loop compares the replicated state with the desired one, so a new leader continues where the last one stopped.
 //! Every command contains the expected revision of the pin, so two leaders cannot move the same pin twice. See
-//! docs/reference/cluster.md.
+//! docs/reference/replication.md.
 
 mod balancing;
 pub mod contacts;

@@ -1,4 +1,4 @@
-//! Chooses the peers for each pin, based on a [`Ranking`] of all members. `docs/reference/cluster.md` explains the
+//! Chooses the peers for each pin, based on a [`Ranking`] of all members. `docs/reference/replication.md` explains the
 //! rules for users.
 //!
 //! The allocator answers two separate questions about each peer:

@@ -25,7 +25,7 @@ pub const SECTIONS: &[Section] = &[
     section("services.gateway", "Addresses of `api-gateway`. Its listen addresses are in the `api` sections."),
     section(
         "tls",
-        "Automatic TLS certificates for public ports. See [Certificates](../guides/ipfs-network.md#certificates).",
+        "Automatic TLS certificates for public ports. See [Certificates](../guides/public-gateway.md#certificates).",
     ),
     section("api", "The public APIs."),
     section("api.restapi", "The port of the REST and gRPC APIs."),
@@ -489,32 +489,32 @@ pub const KEYS: &[Key] = keys! {
     /// Maximum number of connections to other IPFS nodes; at least 64.
     "ipfs.embedded.max_connections", Uint, "512", Hidden;
     /// Maximum bytes per second that the node sends to all nodes outside the cluster together. Applies to bitswap and,
-    /// if the IPFS gateway is announced, to blocks and CAR files from the gateway. 0 means no limit.
+    /// if the IPFS gateway is announced, to blocks and CAR files from it. 0 means no limit.
     "ipfs.embedded.upload_limit", Size, "0", Hidden;
     /// Like `upload_limit`, but applies while the node transfers blocks for pins, uploads or repairs.
     "ipfs.embedded.busy_upload_limit", Size, "10000000", Hidden;
 
-    /// Listen addresses. An empty list turns the gateway off.
+    /// Listen addresses. An empty list turns the IPFS gateway off.
     "ipfs.gateway.http_listen_multiaddress", Multiaddrs, "\"/ip4/127.0.0.1/tcp/8080\"", Shown;
-    /// Run this gateway even if the IPFS node is Kubo. Kubo's own gateway cannot serve the names of the cluster. The
-    /// two gateways need different ports.
+    /// Run this IPFS gateway even if the IPFS node is Kubo. Kubo's own IPFS gateway cannot serve the names of the
+    /// cluster, and needs another port.
     "ipfs.gateway.with_kubo", Bool, "false", Hidden;
     /// `pinned` serves only content that peers of this cluster have. `any` also serves content that others provide on the
     /// IPFS network.
     "ipfs.gateway.content", Text, "\"pinned\"", Shown;
-    /// Addresses at which other IPFS nodes reach the gateway, such as `/dns4/a.example/tcp/443/tls/http`. If empty, they
-    /// are derived from `tls.acme_domains` or the listen addresses.
+    /// Addresses at which other IPFS nodes reach the IPFS gateway, such as `/dns4/a.example/tcp/443/tls/http`. If
+    /// empty, they are derived from `tls.acme_domains` or the listen addresses.
     "ipfs.gateway.announce_multiaddress", Multiaddrs, "[]", Hidden;
-    /// Maximum number of bytes that the gateway fetches from outside the cluster for one response, if `content` is
-    /// `any`.
+    /// Maximum number of bytes that the IPFS gateway fetches from outside the cluster for one response, if `content`
+    /// is `any`.
     "ipfs.gateway.max_fetched_bytes", Size, "1073741824", Hidden;
     /// Host names under which each website gets a subdomain of its own, such as `<cid>.ipfs.localhost`.
     "ipfs.gateway.subdomain_hosts", Texts, "[\"localhost\"]", Shown;
     /// Websites with their own domains. Each domain has a content path such as `/ipfs/<cid>`, or `dnslink` to read the
     /// path from DNS.
     "ipfs.gateway.sites", Map, "{}", Hidden;
-    /// Denylists: files in the compact denylist format that list the content to block, in the gateway and on the IPFS
-    /// network. The embedded node does not fetch it for pins either. Paths are relative to the peer's folder.
+    /// Denylists: files in the compact denylist format that list the content to block, in the IPFS gateway and on
+    /// the IPFS network. The embedded node does not fetch it for pins either. Paths are relative to the peer's folder.
     "ipfs.gateway.denylists", Texts, "[]", Hidden;
     /// File with the certificate chain in PEM format, relative to the peer's folder. If the file changes, the new
     /// certificate is loaded automatically.
