@@ -5,7 +5,8 @@ use std::collections::HashSet;
 
 use pinfold_common::ids::{cid_from_bytes, parse_peer_id, shorten};
 use pinfold_common::model::names::{self, key};
-use pinfold_common::model::pin::{PinOptions, PinRequest};
+use pinfold_common::model::pin::{PinOptions, PinRequest, Privacy};
+use pinfold_common::model::request::Expiry;
 use pinfold_common::model::requests::Requests;
 use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::consensus::Consistency;
@@ -216,7 +217,11 @@ impl Operations {
         let Some(of_name) = requests.of_owner(&names::holder(name).user) else { return Ok(()) };
         let own = requests.of_owner(owner);
         let copies = own.map_or(of_name.needs, |own| own.needs.with(of_name.needs)).copies;
+        // The pin cannot inherit from the name, which may have another owner. A public request for less must not grow.
+        let is_published =
+            own.is_some_and(|own| !own.is_private() && !own.is_direct() && own.needs.expiry == Expiry::Never);
         let options = PinOptions {
+            privacy: (name.private && !is_published).then_some(Privacy::Private),
             name: key::name_of(name).to_owned(),
             replication_factor_min: copies.min_factor(),
             replication_factor_max: copies.max_factor(),

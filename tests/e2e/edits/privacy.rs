@@ -11,7 +11,7 @@ use pinfold_tests::content;
 use super::{refusal, status_for_strangers, write};
 use crate::privacy::assert_hidden;
 use crate::proxy::as_kubo::Rpc;
-use crate::users::ANN;
+use crate::users::{self, ANN, as_ann};
 
 /// The name `site` is public, and stores neither times nor CIDs of version 1, like `ctl add`.
 async fn with_site() -> (TestCluster, tempfile::TempDir) {
@@ -149,4 +149,36 @@ async fn an_add_to_files_is_refused_only_if_it_is_private() {
 
     client.send("add?to-files=/folder", &[Part::file("folder/secret", b"secret")]).await;
     assert_eq!(client.ok("files/read?arg=/folder/secret").await.text(), "secret");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_versions_of_a_private_name_stay_private_when_its_key_is_removed() {
+    let (cluster, local) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let at = |label: &str| local.path().join(label).to_str().unwrap().to_owned();
+    let publish = ["publish", "--private", "--profile=unixfs-v0-2015"];
+    let mut contents = Vec::new();
+    for label in ["ownerless", "orphan", "direct", "expiring"] {
+        let file = add(&cluster, &["--only-hash", &write(local.path(), &format!("{label}/secret"), label)]).await;
+        contents.push((label, add(&cluster, &["--only-hash", "-r", &at(label)]).await, file));
+    }
+    cluster.ctl_prints(0, &[&publish[..], &["ownerless", &at("ownerless")]].concat()).await;
+    let cluster = users::with_users(cluster).await;
+    let as_bob = ["--basic-auth", "bob:bob-password"];
+    users::ctl(&cluster, 0, &[&as_bob[..], &publish, &["orphan", &at("orphan")]].concat(), "").await;
+    as_ann(&cluster, 0, &["user", "rm", "bob"], "").await;
+    for ((label, root, _), limit) in contents[2..].iter().zip(["--mode=direct", "--expire-in=1h"]) {
+        let as_eve = ["--basic-auth", "eve:eve-password"];
+        users::ctl(&cluster, 0, &[&as_eve[..], &publish, &[*label, &at(label)]].concat(), "").await;
+        users::ctl(&cluster, 0, &[&as_eve[..], &["pin", "add", "--public", limit, root]].concat(), "").await;
+    }
+
+    let ann = Rpc(&cluster, ANN);
+    let list = ann.ok("key/list").await.json();
+    for (label, root, file) in &contents {
+        let mut titles = list["Keys"].as_array().unwrap().iter().map(|key| key["Name"].as_str().unwrap());
+        ann.ok(&format!("key/rm?arg={}", titles.find(|title| title.contains(*label)).unwrap())).await;
+        let request = Request::line(&format!("GET /allocations/{root}")).header("Authorization", ANN);
+        assert_eq!(request.send(&cluster.peer(0).api).await.unwrap().json()["private"], true, "{label}");
+        eventually("strangers get nothing", async || status_for_strangers(&cluster, file).await == 404).await;
+    }
 }
