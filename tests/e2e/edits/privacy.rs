@@ -1,12 +1,15 @@
 //! Private content goes into a public name only with consent.
 
+use std::collections::HashMap;
+
+use ctl::local::cluster::Ipfs;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::connector::KeepersCall;
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TestCluster, internal_channel};
-use pinfold_tests::content;
+use pinfold_tests::{content, router};
 
 use super::{refusal, status_for_strangers, write};
 use crate::privacy::assert_hidden;
@@ -181,4 +184,31 @@ async fn the_versions_of_a_private_name_stay_private_when_its_key_is_removed() {
         assert_eq!(request.send(&cluster.peer(0).api).await.unwrap().json()["private"], true, "{label}");
         eventually("strangers get nothing", async || status_for_strangers(&cluster, file).await == 404).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_folder_from_the_network_is_checked_before_it_is_fetched() {
+    let (outside, local) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let at = |path: &str| local.path().join(path).to_str().unwrap().to_owned();
+    let file = write(local.path(), "mixed/inner/secret", "secret");
+    write(local.path(), "harmless/inner/page", "hello");
+    let mixed = add(&outside, &["--wait", "-r", &at("mixed")]).await;
+    let harmless = add(&outside, &["--wait", "-r", &at("harmless")]).await;
+    let mut blocks = HashMap::new();
+    for path in ["mixed", "mixed/inner", "harmless", "harmless/inner", "harmless/inner/page"] {
+        let cid = add(&outside, &["--only-hash", "-r", &at(path)]).await;
+        let reply = Request::line(&format!("GET /ipfs/{cid}?format=raw")).send(&outside.port(0, "ipfs.gateway")).await;
+        blocks.insert(*cid.parse::<cid::Cid>().unwrap().hash(), reply.unwrap().body.to_vec());
+    }
+    drop(outside);
+
+    let block = move |cid: &str| blocks.get(cid.parse::<cid::Cid>().ok()?.hash()).cloned();
+    let gateways = vec![router::serve("application/vnd.ipld.raw", block).await];
+    let cluster = TestCluster::start_with(1, Ipfs::Embedded { gateways }, Vec::new()).await;
+    let secret = add(&cluster, &["--private", &file]).await;
+    cluster.ctl_prints(0, &["files", "mkdir", "--public", "site"]).await;
+    let said = refusal(&cluster, &["files", "cp", &mixed, "site/mixed"]).await;
+    assert!(said.contains(&format!("{secret} is private")), "{said}");
+    assert_eq!(status_for_strangers(&cluster, &secret).await, 404);
+    cluster.ctl_prints(0, &["files", "cp", &harmless, "site/harmless"]).await;
 }

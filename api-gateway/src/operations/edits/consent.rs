@@ -4,8 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use ipfs_unixfs::content::{BlockSource, EntryKind, ReadError, describe, list, load};
-use ipfs_unixfs::{EntityKind, Link, Verified};
+use ipfs_unixfs::{EntityKind, Link, Verified, codec};
 use pinfold_common::content_address::other_version;
+use pinfold_common::memory::ReaderMemory;
 use pinfold_common::{Cid, Error, Result};
 use pinfold_proto::connector::SuspectsCall;
 use pinfold_proto::types::Name;
@@ -14,7 +15,7 @@ use super::Edit;
 use crate::auth::User;
 use crate::cluster::fanout::suspects;
 use crate::cluster::private_cids::removed_cids;
-use crate::operations::Operations;
+use crate::operations::{Operations, Search};
 
 /// Maximum number of the entries below a linked folder that are checked.
 const MAX_CHECKED_ENTRIES: usize = 1000;
@@ -31,14 +32,34 @@ pub(super) enum Seen {
 impl Operations {
     /// Fails if linking `cid` would publish private content, and the edit does not ask for that.
     pub(super) async fn check_consent(&self, user: &User, name: &Name, edit: &Edit, cid: Cid) -> Result<Seen> {
+        self.check_consent_in(self.stored_blocks(), user, name, edit, cid).await
+    }
+
+    /// The same for a folder that the peers lack. The pin that fetches it would publish its private entries at once.
+    pub(super) async fn check_before_fetch(&self, user: &User, name: &Name, edit: &Edit, cid: Cid) -> Result<()> {
+        let search = Search { fetches: true, is_offline: false, has_timeout: false };
+        let blocks = self.path_reader(user, ReaderMemory::default(), search)?;
+        match self.check_consent_in(blocks, user, name, edit, cid).await? {
+            Seen::All => Ok(()),
+            Seen::Part => Err(Error::rejected(format!(
+                "nothing was changed, because {cid} cannot be fetched and checked for private files; try again, or say --public"
+            ))),
+        }
+    }
+
+    async fn check_consent_in(
+        &self,
+        blocks: impl BlockSource,
+        user: &User,
+        name: &Name,
+        edit: &Edit,
+        cid: Cid,
+    ) -> Result<Seen> {
         if edit.is_public || name.private || !self.has_had_private() {
             return Ok(Seen::All);
         }
-        let (entries, seen) = if edit.follows_add {
-            (BTreeSet::new(), Seen::All)
-        } else {
-            first_entries(&self.stored_blocks(), cid).await
-        };
+        let (entries, seen) =
+            if edit.follows_add { (BTreeSet::new(), Seen::All) } else { first_entries(&blocks, cid).await };
         let mut cids = self.suspect_entries(user, cid, entries).await?;
         cids.push(cid);
         let requester = user.requester();
@@ -99,6 +120,9 @@ async fn first_entries(blocks: &impl BlockSource, root: Cid) -> (BTreeSet<Cid>, 
 
 /// Only folders have entries.
 async fn entries_of(blocks: &impl BlockSource, cid: &Cid, limit: usize) -> Result<Vec<Link>, ReadError> {
+    if cid.codec() == codec::RAW {
+        return Ok(Vec::new());
+    }
     match load(blocks, cid).await?.kind {
         folder @ (EntityKind::Directory(_) | EntityKind::Shard(_)) => {
             list(blocks.clone(), folder).take(limit).try_collect().await

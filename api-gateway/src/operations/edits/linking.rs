@@ -70,6 +70,10 @@ impl Operations {
         let seen = self.check_consent(user, name, edit, cid).await?;
         let held = match self.hold_linked(name, destinations, cid).await {
             Err(error) if matches!(error.code, Code::NotFound | Code::Unavailable) => {
+                if seen == Seen::Part {
+                    let checking = self.check_before_fetch(user, name, edit, cid);
+                    abandoned.run_until_cancelled(checking).await.ok_or_else(given_up)??;
+                }
                 self.fetch(user, name, destinations, cid, abandoned).await?
             }
             // The peers had it after all.
