@@ -11,6 +11,7 @@ use pinfold_common::ids::Cid;
 use pinfold_common::model::names::pinned;
 use pinfold_common::model::pin::{Exposure, PinRequest, Privacy};
 use pinfold_common::model::privacy;
+use pinfold_common::model::request::NOBODY;
 use pinfold_common::model::requests::is_direct;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::{Error, Result};
@@ -187,7 +188,9 @@ impl Operations {
     async fn privacy_at_removal(&self, requester: Option<&Requester>, cid: &Cid) -> Result<Option<Privacy>> {
         let mut own = Vec::new();
         for cid in [*cid].into_iter().chain(other_version(cid)) {
-            own.extend(removals(&self.cluster, cid.to_bytes(), Some(user_of(requester))).await?);
+            for owner in own_owners(requester) {
+                own.extend(removals(&self.cluster, cid.to_bytes(), Some(owner)).await?);
+            }
         }
         cover_versions(&self.cluster, &mut own).await?;
         own.retain(|removal| {
@@ -274,6 +277,14 @@ impl Operations {
 
 fn user_of(requester: Option<&Requester>) -> &str {
     requester.map_or("", |requester| &requester.user)
+}
+
+/// The owners whose requests count as the requester's own. Administrators also have those from before the first user.
+pub(super) fn own_owners(requester: Option<&Requester>) -> Vec<&str> {
+    match requester {
+        Some(requester) if requester.is_admin => vec![requester.user.as_str(), NOBODY],
+        Some(_) | None => vec![user_of(requester)],
+    }
 }
 
 fn keepers_call(requester: Option<&Requester>, cid: &Cid) -> KeepersCall {

@@ -212,3 +212,20 @@ async fn a_folder_from_the_network_is_checked_before_it_is_fetched() {
     assert_eq!(status_for_strangers(&cluster, &secret).await, 404);
     cluster.ctl_prints(0, &["files", "cp", &harmless, "site/harmless"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purged_private_pin_from_before_the_first_user_stays_private_for_administrators() {
+    let (cluster, local) = with_site().await;
+    let file = write(local.path(), "papers/tax", "secret");
+    let secret = add(&cluster, &["--private", &file]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--purge", &secret]).await;
+    eventually("the purge", async || !super::pruning::is_stored(&cluster, &secret).await).await;
+
+    let cluster = users::with_users(cluster).await;
+    let papers = local.path().join("papers");
+    let put = ["--basic-auth", "ann:ann-password", "files", "put", "-r", papers.to_str().unwrap(), "site/"];
+    let said = refusal(&cluster, &put).await;
+    assert!(said.contains(&format!("{secret} is private")), "{said}");
+    as_ann(&cluster, 0, &["add", "--wait", &file], "").await;
+    assert_hidden(&cluster, &[secret]).await;
+}

@@ -15,6 +15,7 @@ use super::Edit;
 use crate::auth::User;
 use crate::cluster::fanout::suspects;
 use crate::cluster::private_cids::removed_cids;
+use crate::operations::inheritance::own_owners;
 use crate::operations::{Operations, Search};
 
 /// Maximum number of the entries below a linked folder that are checked.
@@ -85,8 +86,13 @@ impl Operations {
         }
         let call = SuspectsCall { root: root.to_bytes(), entries: entries.iter().map(Cid::to_bytes).collect() };
         let stored = suspects(&self.cluster, &call).await;
-        let removed = removed_cids(&self.cluster, user.name()).await?;
-        let was_removed = |cid: Cid| removed.as_ref().is_none_or(|removed| removed.contains(&cid.to_bytes()));
+        let requester = user.requester();
+        let mut removed = Vec::new();
+        for owner in own_owners(requester.as_ref()) {
+            removed.push(removed_cids(&self.cluster, owner).await?);
+        }
+        let was_removed =
+            |cid: Cid| removed.iter().any(|cids| cids.as_ref().is_none_or(|cids| cids.contains(&cid.to_bytes())));
         let is_suspect = |cid: &Cid| {
             stored.contains(&cid.to_bytes()) || was_removed(*cid) || other_version(cid).is_some_and(was_removed)
         };
