@@ -9,6 +9,7 @@ use ipfs_unixfs::{is_leaf, stored_links};
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::names::payer;
+use pinfold_common::model::pin::Exposure;
 use pinfold_common::model::privacy;
 use pinfold_common::model::requests::Requests;
 use pinfold_common::model::reservation::{as_raw, is_for_edit, root_key};
@@ -102,7 +103,7 @@ impl Holds {
         }
         let holders = node.holders(&owned::readings(&as_raw(cid))).await?;
         let counts = |item: &Item| owned::belongs_to(item, user) && has_matching_request(item, request);
-        let pins = owned::select(&self.tracker, holders.pins(), counts).await?;
+        let mut pins = owned::select(&self.tracker, holders.pins(), counts).await?;
         let mut holds = self.table.get(&holders.holds()).await?;
         holds.retain(|hold| {
             (Stage::UNPINNED.contains(&hold.stage) || is_of_edit(hold))
@@ -111,6 +112,15 @@ impl Holds {
         if request.for_consent {
             holds.retain(|hold| !is_of_link(hold) && !is_for_edit(&record_of(hold)));
             holds.retain(|hold| !request.only_public || is_public(hold));
+
+            // A public pin or upload of the block as raw data does not publish what the block links to.
+            let with_links = node.holders(&owned::readings(cid)).await?;
+            let is_private = |item: &Item| !request.only_public && item.exposure() != Exposure::All;
+            let mut counted = owned::select(&self.tracker, holders.pins(), is_private).await?;
+            counted.extend(with_links.pins());
+            pins.retain(|pin| counted.contains(pin));
+            let holds_with_links = with_links.holds();
+            holds.retain(|hold| holds_with_links.contains(&hold.id) || !is_public(hold));
         }
         Ok(KeepersReply {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),

@@ -229,3 +229,13 @@ async fn a_purged_private_pin_from_before_the_first_user_stays_private_for_admin
     as_ann(&cluster, 0, &["add", "--wait", &file], "").await;
     assert_hidden(&cluster, &[secret]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_public_pin_of_the_root_as_raw_data_is_no_consent_for_the_rest() {
+    let (cluster, local) = with_site().await;
+    let film = add(&cluster, &["--private", &write(local.path(), "film", content::bytes(1, 600_000))]).await;
+    let raw = cid::Cid::new_v1(ipfs_unixfs::codec::RAW, *film.parse::<cid::Cid>().unwrap().hash()).to_string();
+    cluster.ctl_prints(0, &["pin", "add", "--public", "--wait", &raw]).await;
+    let said = refusal(&cluster, &["files", "cp", &film, "site/film"]).await;
+    assert!(said.contains("is private"), "{said}");
+}
