@@ -122,10 +122,14 @@ impl Holds {
             let holds_with_links = with_links.holds();
             holds.retain(|hold| holds_with_links.contains(&hold.id) || !is_public(hold));
         }
+        // The upload for an edit holds the removed blocks again.
+        let was_private = user.is_none()
+            && (node.store().has_removed_private(cid).await?
+                || (request.for_consent && node.store().was_released_in_private(cid).await?));
         Ok(KeepersReply {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
-            was_private: user.is_none() && node.store().has_removed_private(cid).await?,
+            was_private,
         })
     }
 

@@ -81,8 +81,8 @@ impl Holds {
                 reply.holds.iter().filter(|ended| reasons.contains(&ended.reason())).map(|ended| ended.hold).collect()
             };
             end_displaced(&self.table, &ids_for(&[UploadEnd::Displaced])).await?;
-            self.table.end(&ids_for(&[UploadEnd::Expired]), Release::Expired).await?;
-            self.end_cancelled(&ids_for(&[UploadEnd::Cancelled, UploadEnd::Replaced])).await?;
+            self.end_uploads_as(&ids_for(&[UploadEnd::Expired]), Release::Expired).await?;
+            self.end_uploads_as(&ids_for(&[UploadEnd::Cancelled, UploadEnd::Replaced]), Release::Unpinned).await?;
 
             // The record lists the hold again if this peer has claimed it at the same moment.
             let ids: Vec<u64> = reply.holds.iter().map(|ended| ended.hold).collect();
@@ -99,12 +99,12 @@ impl Holds {
     }
 
     /// What an edit has not linked was private only while it waited, so it must not look like removed private content.
-    async fn end_cancelled(&self, ids: &[u64]) -> Result<()> {
+    async fn end_uploads_as(&self, ids: &[u64], why: Release) -> Result<()> {
         let holds = self.table.get(ids).await?;
         let is_of_edit = |id: &u64| holds.iter().any(|hold| hold.id == *id && is_for_edit(&record_of(hold)));
         let (for_edits, others): (Vec<u64>, Vec<u64>) = ids.iter().copied().partition(is_of_edit);
         self.table.end(&for_edits, Release::Unwanted).await?;
-        self.table.end(&others, Release::Unpinned).await
+        self.table.end(&others, why).await
     }
 
     /// Reports the holds that this peer has ended by itself.

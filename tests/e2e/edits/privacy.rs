@@ -239,3 +239,15 @@ async fn a_public_pin_of_the_root_as_raw_data_is_no_consent_for_the_rest() {
     let said = refusal(&cluster, &["files", "cp", &film, "site/film"]).await;
     assert!(said.contains("is private"), "{said}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_file_of_an_ended_private_upload_needs_consent() {
+    let (cluster, local) = with_site().await;
+    let file = write(local.path(), "tax", "secret");
+    let secret = add(&cluster, &["--private", "--no-pin", &file]).await;
+    let uploads = cluster.ctl_prints(0, &["uploads", "ls"]).await;
+    let upload = uploads.lines().find(|line| line.contains(&secret)).unwrap();
+    cluster.ctl_prints(0, &["uploads", "rm", upload.split(' ').next().unwrap()]).await;
+    eventually("the upload has ended", async || !has_keepers(&cluster, &secret).await).await;
+    assert_refused(&cluster, &[&file], &secret).await;
+}

@@ -86,6 +86,17 @@ impl Store {
         self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
     }
 
+    /// Whether a block is private, and was so when it was last released. A new upload that holds it does not change that.
+    pub async fn was_released_in_private(&self, cid: &Cid) -> Result<bool> {
+        let query = concat!(
+            "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
+            block_id!("j.value"),
+            " WHERE b.private AND NOT b.was_public AND b.size IS NOT NULL AND b.released_at > ?)"
+        );
+        let query = sqlx::query_scalar(query).bind(key_list([Key::of(cid)])).bind(RESCUED_AT);
+        self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
+    }
+
     /// Picks those of the `entries` below `root` that may be private for a reason of their own: they have a pin or a hold,
     /// have been released, or have a parent that is not among the private ones of these blocks.
     pub async fn suspects(&self, root: &Cid, entries: &[Cid]) -> Result<Vec<Cid>> {
