@@ -203,3 +203,17 @@ async fn a_listed_default_key_is_not_restored_without_its_key() {
     assert_ne!(listed, lost);
     assert_eq!(rpc.ok("name/publish?arg=bafkqaaa").await.json()["Name"], listed);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edit_of_a_missing_path_does_not_make_a_listed_default_key_private() {
+    let cluster = start(Vec::new()).await;
+    let rpc = Rpc(&cluster, ANN);
+    rpc.default_key().await;
+
+    let (_, _, said) = cluster.run_ctl(0, &["files", "rm", "self/absent"]).await;
+    assert!(said.contains("does not exist"), "{said}");
+
+    rpc.ok("name/publish?arg=bafkqaaa").await;
+    let name = cluster.rest(0).get("/names/self").await.json();
+    assert_ne!(name["private"], true, "{name}");
+}
