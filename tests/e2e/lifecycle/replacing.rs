@@ -341,3 +341,29 @@ async fn a_purge_reaches_the_disk_of_a_dead_peer_under_its_replacement() {
     eventually("the purge", || async { !stored::is_on_disk(&disk, 1) }).await;
     assert!(stored::is_on_disk(&disk, 2));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_purge_of_one_user_spares_a_held_pin_of_another_cluster() {
+    let lost = start(1).await;
+    let only = upload_to(&lost, &[0], 1).await;
+    let unwanted = upload_to(&lost, &[0], 2).await;
+    lost.peer(0).stop().await;
+    let disk = lost.peer(0).folder.with_file_name("old-disk");
+    copy_folder(&lost.peer(0).folder.join("ipfs"), &disk);
+    let cluster = crate::users::start(1).await;
+    let first = &cluster.peer(0).folder;
+    let new = Machine::init(&["--join", &invite(&cluster, &[]).await, "--data", disk.to_str().unwrap()]).await;
+    let _running = new.start();
+    wait_for_text(first, &["approve"], "2 unpins").await;
+
+    let holder = cluster.peer(0).peer_id.to_string();
+    let pin = ["pin", "add", "--no-status", "--mode=direct", "--replication=1", "--allocations", &holder];
+    for (login, cid) in [("bob:bob-password", &only), ("ann:ann-password", &unwanted)] {
+        ctl_prints(first, &[&["--basic-auth", login][..], &pin, &[cid.as_str()]].concat()).await;
+        ctl_prints(first, &["--basic-auth", login, "pin", "rm", "--no-status", "--purge", cid]).await;
+    }
+
+    eventually("the purge of the administrator", || async { !stored::is_on_disk(&disk, 2) }).await;
+    assert!(stored::is_on_disk(&disk, 1));
+    assert!(ctl_prints(first, &["approve"]).await.contains(&only));
+}

@@ -30,7 +30,8 @@ use crate::hold_table::parse_cids;
 use crate::holds::PurgedTrace;
 use crate::node::PinState;
 use crate::tracker::currency::log_name;
-use crate::tracker::plan::item::{Assignment, HoldReason, Item, Operation};
+use crate::tracker::plan::item::{HoldReason, Item, Operation};
+use crate::tracker::provenance;
 
 /// Interval at which the connector looks for purged pins, if the pinset has changed.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -206,11 +207,19 @@ impl Purger {
 
     /// A peer that returns holds its unpins, because the pinset may be older than its disk. A new purge needs no such care.
     async fn approve(&self, row: &Item, index: u64) -> Result<()> {
-        let is_held = row.hold.is_some() && row.assignment == Assignment::Removed;
-        if is_held && self.last_purge(&cid_from_bytes(&row.cid)?, index).await?.is_some() {
+        if !row.is_held_removal() {
+            return Ok(());
+        }
+        let Some(purge) = self.last_purge(&cid_from_bytes(&row.cid)?, index).await? else { return Ok(()) };
+        if !purge.spares_others || self.knows_owners().await {
             self.collector.tracker.approve(std::slice::from_ref(&row.cid)).await?;
         }
         Ok(())
+    }
+
+    /// The log does not say who owns a pin from another cluster, or from before a restore. Any user can pin and purge its CID.
+    async fn knows_owners(&self) -> bool {
+        !provenance::has_changed(self.collector.tracker.node.as_ref()).await
     }
 
     /// Purges the roots that have lost their pins, and forgets those that have been pinned again.

@@ -111,6 +111,11 @@ impl Item {
         self.reason == Reason::OverQuota
     }
 
+    /// Whether the pinset lacks the CID, and its unpin is on hold.
+    pub fn is_held_removal(&self) -> bool {
+        self.hold.is_some() && self.assignment == Assignment::Removed
+    }
+
     /// Whether this peer is no holder of a recursive pin, but keeps its root block.
     pub fn keeps_only_root(&self) -> bool {
         self.mode == PinMode::Direct
