@@ -9,7 +9,8 @@ use pinfold_common::model::pin::Privacy;
 use pinfold_common::model::reservation::{UNPINNED_SECONDS, identify, is_for_edit};
 use pinfold_common::rpc::channel::call;
 use pinfold_common::time::Timestamp;
-use pinfold_common::{Cid, Error};
+use pinfold_common::{Cid, Error, PeerId};
+use pinfold_proto::consensus::ended_holds_reply::Ended;
 use pinfold_proto::consensus::report_holds_reply::Recorded;
 use pinfold_proto::consensus::{
     DecideCall, EndedHoldsCall, HoldOfUpload, ReportHoldsCall, UnpinnedCall, decide_call, decide_reply,
@@ -77,12 +78,7 @@ impl Holds {
             if reply.holds.is_empty() {
                 return Ok(reply.has_records);
             }
-            let ids_for = |reasons: &[UploadEnd]| -> Vec<u64> {
-                reply.holds.iter().filter(|ended| reasons.contains(&ended.reason())).map(|ended| ended.hold).collect()
-            };
-            end_displaced(&self.table, &ids_for(&[UploadEnd::Displaced])).await?;
-            self.end_uploads_as(&ids_for(&[UploadEnd::Expired]), Release::Expired).await?;
-            self.end_uploads_as(&ids_for(&[UploadEnd::Cancelled, UploadEnd::Replaced]), Release::Unpinned).await?;
+            self.end_as_logged(&reply.holds).await?;
 
             // The record lists the hold again if this peer has claimed it at the same moment.
             let ids: Vec<u64> = reply.holds.iter().map(|ended| ended.hold).collect();
@@ -96,6 +92,15 @@ impl Holds {
                 return Ok(reply.has_records);
             }
         }
+    }
+
+    async fn end_as_logged(&self, holds: &[Ended]) -> Result<()> {
+        let ids_for = |reasons: &[UploadEnd]| -> Vec<u64> {
+            holds.iter().filter(|ended| reasons.contains(&ended.reason())).map(|ended| ended.hold).collect()
+        };
+        end_displaced(&self.table, &ids_for(&[UploadEnd::Displaced])).await?;
+        self.end_uploads_as(&ids_for(&[UploadEnd::Expired]), Release::Expired).await?;
+        self.end_uploads_as(&ids_for(&[UploadEnd::Cancelled, UploadEnd::Replaced]), Release::Unpinned).await
     }
 
     /// What an edit has not linked was private only while it waited, so it must not look like removed private content.
@@ -118,7 +123,7 @@ impl Holds {
         Ok(())
     }
 
-    /// Returns those of the claimed and asked holds that have a record.
+    /// Returns those of the claimed and asked holds that have a record. Ends those that an earlier peer of the disk had to end.
     async fn report(&self, report: ReportHoldsCall) -> Result<HashMap<u64, Recorded>> {
         let report = decide_call::Call::ReportHolds(ReportHoldsCall { peer_id: self.own.to_bytes(), ..report });
         let reply =
@@ -126,6 +131,9 @@ impl Holds {
         let Some(decide_reply::Reply::ReportHolds(reply)) = reply.reply else {
             return Err(Error::internal("report uploads: the reply is empty").into());
         };
+        if !reply.ended.is_empty() {
+            self.end_as_logged(&reply.ended).await?;
+        }
         Ok(reply.recorded.into_iter().map(|recorded| (recorded.hold, recorded)).collect())
     }
 
@@ -140,7 +148,8 @@ impl Holds {
                 let asked = holds.iter().filter(|hold| !is_claimed(hold)).map(hold_of_upload).collect();
                 let recorded = self.report(ReportHoldsCall { claimed, asked, ..Default::default() }).await?;
 
-                let confirmed = holds.iter().filter_map(|hold| Some(confirmed(hold, recorded.get(&hold.id)?)));
+                let confirmed =
+                    holds.iter().filter_map(|hold| Some(confirmed(hold, recorded.get(&hold.id)?, &self.own)));
                 self.table.update(confirmed.collect()).await?;
                 // Nobody was told that these are stored.
                 let is_abandoned = |hold: &&Hold| {
@@ -165,7 +174,7 @@ impl Holds {
             }
             let asked = page.iter().map(hold_of_upload).collect();
             let recorded = self.report(ReportHoldsCall { asked, ..Default::default() }).await?;
-            let updated = page.iter().filter_map(|hold| Some(confirmed(hold, recorded.get(&hold.id)?)));
+            let updated = page.iter().filter_map(|hold| Some(confirmed(hold, recorded.get(&hold.id)?, &self.own)));
             self.table.update(updated.filter(|hold| hold.is_kept).collect()).await?;
         }
         Ok(())
@@ -260,8 +269,10 @@ impl Holds {
     }
 }
 
-fn confirmed(hold: &Hold, recorded: &Recorded) -> Hold {
+fn confirmed(hold: &Hold, recorded: &Recorded, own: &PeerId) -> Hold {
     let mut record = Reservation { expire_at_seconds: recorded.expire_at_seconds, ..record_of(hold) };
+    // The hold may come from an earlier peer of the disk.
+    record.copies.iter_mut().for_each(|copy| copy.peer_id = own.to_bytes());
     if record.account == 0 {
         identify(&mut record, recorded.account);
     }

@@ -1,5 +1,7 @@
 //! A new machine takes the place of a dead one.
 
+use std::path::PathBuf;
+
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::{content, stored};
@@ -9,6 +11,7 @@ use super::{
 };
 use crate::content::cat;
 use crate::daemon::stop;
+use crate::privacy::add;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_waits_for_silence_and_for_consent_to_lose_an_only_copy_and_works_once() {
@@ -366,4 +369,37 @@ async fn the_purge_of_one_user_spares_a_held_pin_of_another_cluster() {
     eventually("the purge of the administrator", || async { !stored::is_on_disk(&disk, 2) }).await;
     assert!(stored::is_on_disk(&disk, 1));
     assert!(ctl_prints(first, &["approve"]).await.contains(&only));
+}
+
+/// Gives a new peer a copy of the disk of the dead third peer. Returns that copy too.
+async fn replace_with_disk(cluster: &TestCluster) -> (Machine, PathBuf) {
+    let disk = cluster.peer(2).folder.with_file_name("old-disk");
+    copy_folder(&cluster.peer(2).folder.join("ipfs"), &disk);
+    let invitation = invite(cluster, &["--replace", "peer2"]).await;
+    (Machine::init(&["--join", &invitation, "--data", disk.to_str().unwrap()]).await, disk)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn purges_before_and_after_a_replacement_end_the_uploads_without_a_pin_on_its_disk() {
+    let cluster = start(3).await;
+    let first = &cluster.peer(0).folder;
+    let before = add(&cluster, &[1], &["--no-pin", "--replication=3"]).await;
+    let after = add(&cluster, &[2], &["--no-pin", "--replication=3"]).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    ctl_prints(first, &["pin", "rm", "--no-status", "--purge", &before]).await;
+
+    let (new, disk) = replace_with_disk(&cluster).await;
+    assert!(stored::is_on_disk(&disk, 1));
+    let _running = new.start();
+
+    eventually("the first purge", || async { !stored::is_on_disk(&disk, 1) }).await;
+    assert!(stored::is_on_disk(&disk, 2));
+    assert!(!ctl_prints(first, &["uploads", "ls"]).await.contains(&before));
+    eventually("the second purge", || async {
+        // The new peer may report its copy only after the first attempt.
+        super::ctl(first, &["pin", "rm", "--no-status", "--purge", &after]).await;
+        !stored::is_on_disk(&disk, 2)
+    })
+    .await;
 }

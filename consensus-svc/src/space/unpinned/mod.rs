@@ -14,6 +14,7 @@ use pinfold_common::model::identity;
 use pinfold_common::model::reservation::{MAX_DESCRIPTION_BYTES, UNPINNED_SECONDS, account_of, identify, is_kept};
 use pinfold_common::time::Timestamp;
 use pinfold_common::{Cid, Code, Error, Result};
+use pinfold_proto::consensus::ended_holds_reply::Ended;
 use pinfold_proto::consensus::report_holds_reply::Recorded;
 use pinfold_proto::consensus::{
     DecideCall, DecideReply, EndedHoldsReply, HoldOfUpload, KeepUploadCall, ReportHoldsCall, ReportHoldsReply,
@@ -160,6 +161,7 @@ async fn report(cluster: &Cluster, term: u64, call: &ReportHoldsCall) -> Result<
         return Err(Error::rejected("this peer is no member"));
     }
     let mut claimed = call.claimed.clone();
+    let ended_earlier = take_over(cluster, call.peer_id(), &mut claimed).await?;
     // 0.5.0 knows only the names of users. The upload of an earlier user stays, but belongs to no account.
     for record in claimed.iter_mut().filter(|record| record.account == 0) {
         let is_own = account(&facts.accounts, &record.owner).is_some_and(|user| {
@@ -178,7 +180,8 @@ async fn report(cluster: &Cluster, term: u64, call: &ReportHoldsCall) -> Result<
     let ended = state.ended_among(call.peer_id(), wanted.iter().map(|one| one.hold)).await.map_err(unreadable)?;
     claimed.retain(|record| {
         let hold = hold_of(record).hold;
-        known.iter().all(|known| known.hold != hold) && ended.iter().all(|ended| ended.hold != hold)
+        known.iter().all(|known| known.hold != hold)
+            && ended.iter().chain(&ended_earlier).all(|ended| ended.hold != hold)
     });
     let mut changes: Vec<Change> =
         call.ended.iter().map(|hold| ending_copy(call.peer_id(), hold, UploadEnd::Reported)).collect();
@@ -191,7 +194,20 @@ async fn report(cluster: &Cluster, term: u64, call: &ReportHoldsCall) -> Result<
         }
     }
     commit(cluster, term, changes, 0).await?;
-    Ok(ReportHoldsReply { recorded: recorded(cluster, call.peer_id(), &wanted).await? })
+    Ok(ReportHoldsReply { recorded: recorded(cluster, call.peer_id(), &wanted).await?, ended: ended_earlier })
+}
+
+/// Gives `peer` the copies that an earlier peer has left on its disk. Returns the holds that the earlier peer had to end.
+async fn take_over(cluster: &Cluster, peer: &PeerBytes, claimed: &mut [Reservation]) -> Result<Vec<Ended>> {
+    let mut ended = Vec::new();
+    for record in claimed {
+        let Some(copy) = record.copies.first_mut() else { continue };
+        if copy.peer_id() != peer {
+            ended.extend(cluster.state.ended_among(copy.peer_id(), [copy.hold]).await.map_err(unreadable)?);
+            copy.peer_id = peer.to_vec();
+        }
+    }
+    Ok(ended)
 }
 
 /// Returns those of the holds that their records list.
