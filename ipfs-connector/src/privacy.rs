@@ -7,15 +7,19 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use ipfs_node::{EmbeddedNode, Reader, Seal};
+use pinfold_common::idle::doze;
 use pinfold_common::ids::{Cid, cid_from_bytes};
 use pinfold_common::model::names::NamesView;
 use pinfold_common::model::peerset::PeersHandle;
 use pinfold_common::model::pin::Exposure;
+use pinfold_common::model::privacy::has_private_request;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::{Code, Error};
 use pinfold_proto::connector::{PrivacyCall, PrivacyReply};
-use pinfold_proto::consensus::ReadNamesCall;
 use pinfold_proto::consensus::names_client::NamesClient;
+use pinfold_proto::consensus::pins_client::PinsClient;
+use pinfold_proto::consensus::removals_call::Selection;
+use pinfold_proto::consensus::{ReadNamesCall, RemovalsCall};
 use pinfold_proto::ids::CidBytes;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,15 +27,19 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::error::{ConnectorError, Result};
 use crate::network::equivalent_cids;
 use crate::node::KUBO_CANNOT_HIDE;
-use crate::tracker::Tracker;
 use crate::tracker::plan::item::Item;
 use crate::tracker::store::DueExposure;
+use crate::tracker::{NEEDS_APPROVAL, Tracker, provenance};
 
 const PAGE: u32 = 256;
 /// After a start, strangers wait at most this long for the changes that this peer has missed.
 const CATCH_UP_DEADLINE: Duration = Duration::from_secs(3);
 /// Pause before a change is passed on again, after a failure or beside a running attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Maximum interval at which the pins that wait for approval are reviewed.
+const HELD_INTERVAL: Duration = Duration::from_secs(30);
+/// Such a review rests this many times as long as it has worked.
+const REST_FACTOR: u32 = 20;
 /// Maximum time for which a caller waits until a large pin obeys.
 const WAIT_TIME: Duration = Duration::from_secs(2);
 const WAIT_PAUSE: Duration = Duration::from_millis(100);
@@ -86,6 +94,7 @@ impl PrivacyFollower {
             self.follow_pins(node),
             self.follow_names(node, names),
             self.compare(node, peers.clone(), interval),
+            self.follow_held(node, peers.clone()),
             follow_cluster(node, peers)
         );
     }
@@ -172,6 +181,69 @@ impl PrivacyFollower {
         Ok(node.store().hide(&roots).await?)
     }
 
+    /// A pin whose unpin is on hold has the privacy that its disk last knew. It may have become private before its removal.
+    async fn follow_held(&self, node: &EmbeddedNode, peers: PeersHandle) {
+        let mut position = self.tracker.store.position();
+        loop {
+            position.mark_unchanged();
+            let began = Instant::now();
+            let hidden = self.hide_held(node, &peers).await;
+            doze(RETRY_PAUSE.max(began.elapsed() * REST_FACTOR)).await;
+            match hidden {
+                // Pins also come on hold without a change of the pinset.
+                Ok(()) => drop(timeout(HELD_INTERVAL, position.changed()).await),
+                Err(error) => tracing::debug!(%error, "cannot hide the pins that wait for approval; retrying"),
+            }
+        }
+    }
+
+    async fn hide_held(&self, node: &EmbeddedNode, peers: &PeersHandle) -> Result<()> {
+        for reason in NEEDS_APPROVAL {
+            let mut after = CidBytes::default();
+            loop {
+                let page = self.tracker.held(reason, &after).await?;
+                let Some(last) = page.last() else { break };
+                after.clone_from(&last.cid);
+                let mut due = Vec::new();
+                for item in page.iter().filter(|item| item.is_held_removal()) {
+                    let pin = node.store().pin(&cid_from_bytes(&item.cid)?).await?;
+                    let is_exposed = pin.is_some_and(|pin| pin.exposure != Exposure::Nothing);
+                    if is_exposed && self.must_hide(&item.cid, peers).await? {
+                        due.push(item.cid.clone());
+                    }
+                }
+                if due.is_empty() {
+                    continue;
+                }
+
+                // A CID may have been pinned again meanwhile.
+                let _turn = self.turn.lock().await;
+                let rows = self.tracker.store.get(&due).await?;
+                let held = rows.values().filter(|item| item.is_held_removal());
+                let changes = held.filter_map(|item| Some((cid_from_bytes(&item.cid).ok()?, Exposure::Nothing)));
+                apply(node, changes.collect()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a held pin was private, or may share blocks with private content. A pin that a restore has merely lost stays
+    /// as it was.
+    async fn must_hide(&self, cid: &CidBytes, peers: &PeersHandle) -> Result<bool> {
+        let has_private = peers.current().has_private;
+        // The roots within a burst of edits leave no removal.
+        if has_private && !provenance::has_changed(self.tracker.node.as_ref()).await {
+            return Ok(true);
+        }
+        let mut pinset = PinsClient::new(self.tracker.consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let request = RemovalsCall { selection: Some(Selection::Cid(cid.to_vec())), ..RemovalsCall::default() };
+        let removals = call("list the removed pins", CALL_DEADLINE, pinset.removals(request)).await?.removals;
+        Ok(removals
+            .iter()
+            .filter_map(|removal| removal.pin.as_ref())
+            .any(|pin| has_private || has_private_request(pin)))
+    }
+
     /// The store may be another one than that which was told, for example a copy from last week.
     async fn compare(&self, node: &EmbeddedNode, peers: PeersHandle, interval: Duration) {
         let mut may_differ = true;
@@ -203,7 +275,10 @@ impl PrivacyFollower {
             for pin in pins {
                 has_private |= pin.exposure != Exposure::All;
                 let exposure = items.get(&pin.cid.into()).filter(|item| !item.pin.is_empty()).map(Item::exposure);
-                if let Some(exposure) = exposure.filter(|exposure| *exposure != pin.exposure) {
+                // The row of a removed pin may be older than the reason to hide it.
+                let stays_hidden =
+                    pin.exposure == Exposure::Nothing && items.get(&pin.cid.into()).is_some_and(Item::is_held_removal);
+                if let Some(exposure) = exposure.filter(|exposure| *exposure != pin.exposure && !stays_hidden) {
                     changes.push((pin.cid, exposure));
                 }
             }

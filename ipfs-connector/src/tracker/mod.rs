@@ -70,7 +70,7 @@ const ASK_DEADLINE: Duration = Duration::from_secs(5);
 /// Timeout for checking the state of the node before a CID is pinned or unpinned.
 const LOOK_UP_DEADLINE: Duration = Duration::from_secs(30);
 /// The reasons for which an unpin operation waits for an operator's approval.
-const NEEDS_APPROVAL: [HoldReason; 2] = [HoldReason::Guarded, HoldReason::Adopted];
+pub const NEEDS_APPROVAL: [HoldReason; 2] = [HoldReason::Guarded, HoldReason::Adopted];
 /// Number of rows per page of a list.
 pub const PAGE: usize = 512;
 

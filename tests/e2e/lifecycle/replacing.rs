@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
+use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::{content, stored};
 
 use super::{
-    Machine, copy_folder, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_pinned, wait_until_ready,
+    Machine, copy_folder, ctl, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_pinned, wait_until_ready,
 };
 use crate::content::cat;
 use crate::daemon::stop;
@@ -253,7 +254,7 @@ async fn after_the_grace_period_only_a_disk_with_all_only_copies_passes() {
     let disk = Machine::new();
     copy_folder(&cluster.peer(2).folder.join("ipfs"), &disk.folder);
     eventually("the repair", || async {
-        (!progress(super::ctl(first, &["pin", "ls"]).await.1).contains(&old_id)).then_some(())
+        (!progress(ctl(first, &["pin", "ls"]).await.1).contains(&old_id)).then_some(())
     })
     .await;
 
@@ -398,8 +399,32 @@ async fn purges_before_and_after_a_replacement_end_the_uploads_without_a_pin_on_
     assert!(!ctl_prints(first, &["uploads", "ls"]).await.contains(&before));
     eventually("the second purge", || async {
         // The new peer may report its copy only after the first attempt.
-        super::ctl(first, &["pin", "rm", "--no-status", "--purge", &after]).await;
+        ctl(first, &["pin", "rm", "--no-status", "--purge", &after]).await;
         !stored::is_on_disk(&disk, 2)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_hides_a_pin_that_became_private_before_its_removal() {
+    let cluster = start(3).await;
+    let first = &cluster.peer(0).folder;
+    let cid = upload_to(&cluster, &[0, 2], 1).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    ctl(first, &["pin", "set", "--private", &cid]).await;
+    ctl_prints(first, &["pin", "rm", "--no-status", &cid]).await;
+
+    let (new, disk) = replace_with_disk(&cluster).await;
+    let _running = new.start();
+    wait_for_text(first, &["approve"], &cid).await;
+
+    let gateway = cluster.port(0, "ipfs.gateway");
+    let status = async || Request::line(&format!("GET /ipfs/{cid}?format=raw")).send(&gateway).await.unwrap().status;
+    eventually("the refusal", || async { progress(status().await) == 404 }).await;
+    assert!(stored::is_on_disk(&disk, 1));
+
+    ctl_prints(first, &["pin", "add", "--no-status", "--public", "--replication=1", "--allocations", &new.id(), &cid])
+        .await;
+    eventually("the public pin", || async { progress(status().await) == 200 }).await;
 }

@@ -9,7 +9,7 @@ use sqlx::SqliteConnection;
 
 use super::{Command, Store, store_error};
 use crate::error::Result;
-use crate::tracker::plan::item::Item;
+use crate::tracker::plan::item::{Assignment, Item};
 
 pub struct DueExposure {
     /// Later changes have higher IDs.
@@ -20,6 +20,10 @@ pub struct DueExposure {
 
 /// Returns the exposure of `now` if the node may have another one. A new public pin needs no change.
 pub(super) fn change_of(before: Option<&Item>, now: &Item) -> Option<Exposure> {
+    // The node may have hidden a pin while its unpin was on hold.
+    if before.is_some_and(Item::is_held_removal) && now.assignment != Assignment::Removed && !now.pin.is_empty() {
+        return Some(now.exposure());
+    }
     if before.is_some_and(|before| before.pin == now.pin) {
         return None;
     }
