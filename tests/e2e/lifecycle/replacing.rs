@@ -428,3 +428,26 @@ async fn a_replacement_hides_a_pin_that_became_private_before_its_removal() {
         .await;
     eventually("the public pin", || async { progress(status().await) == 200 }).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_purge_of_a_name_reaches_the_disk_of_a_peer_that_died_within_a_burst() {
+    let cluster = start(3).await;
+    let first = &cluster.peer(0).folder;
+    let local = tempfile::tempdir().unwrap();
+    std::fs::write(local.path().join("kept"), "kept").unwrap();
+    let publish = ["publish", "--replication-min=2", "--replication-max=3", "drafts", local.path().to_str().unwrap()];
+    ctl_prints(first, &publish).await;
+    let file = add(&cluster, &[1], &["--replication=3"]).await;
+    ctl_prints(first, &["files", "cp", &file, "drafts/secret"]).await;
+    ctl_prints(first, &["pin", "rm", "--wait", &file]).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    ctl_prints(first, &["files", "rm", "drafts/secret"]).await;
+    ctl_prints(first, &["name", "prune", "--purge", "drafts"]).await;
+
+    let (new, disk) = replace_with_disk(&cluster).await;
+    assert!(stored::is_on_disk(&disk, 1));
+    let _running = new.start();
+
+    eventually("the purge", || async { !stored::is_on_disk(&disk, 1) }).await;
+}

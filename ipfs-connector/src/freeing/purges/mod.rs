@@ -84,8 +84,13 @@ impl Purger {
         let table = &self.collector.holds.table;
         let ids: Vec<u64> = traces.iter().map(|trace| trace.hold).collect();
         let index = traces.first().map_or(0, |trace| trace.index);
+        let holds = table.get(&ids).await?;
+        let roots: Vec<Cid> = holds.iter().flat_map(|trace| parse_cids(&trace.note)).collect();
+        if !self.release_roots(&roots).await? {
+            return Ok(());
+        }
         let mut purges = Vec::new();
-        for trace in table.get(&ids).await? {
+        for trace in holds {
             for root in parse_cids(&trace.note) {
                 if self.node.pin_state(&root).await? == PinState::NotPinned {
                     purges.push(Purge { root, index, user: Some(payer(&trace.user).to_owned()) });
@@ -94,6 +99,22 @@ impl Purger {
         }
         self.delete(purges, index).await?;
         table.end(&ids, Release::Unpinned).await
+    }
+
+    /// A peer that was down within a burst still pins one of its roots. Approves that unpin, and returns false until it has run.
+    async fn release_roots(&self, roots: &[Cid]) -> Result<bool> {
+        let tracker = &self.collector.tracker;
+        if !tracker.catch_up().await {
+            return Ok(false);
+        }
+        let rows = tracker.store.get(&CidBytes::from_parsed(roots)).await?;
+        let held: Vec<CidBytes> =
+            rows.values().filter(|row| row.is_held_removal()).map(|row| row.cid.clone()).collect();
+        if !held.is_empty() && self.knows_owners().await {
+            tracker.approve(&held).await?;
+            return Ok(false);
+        }
+        Ok(!rows.values().any(|row| awaits_unpin(row) && is_about_to_run(row)))
     }
 
     /// Purged blocks that a hold has kept go as soon as it ends.
