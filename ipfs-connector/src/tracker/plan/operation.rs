@@ -8,10 +8,12 @@
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
+use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{self, Reason};
+use prost::Message as _;
 
 use super::item::{Assignment, Fetched, HoldReason, Item, Operation, Ownership, PinsetEntry};
 
@@ -69,6 +71,9 @@ pub fn apply_entry(existing: Option<&Item>, entry: PinsetEntry, rules: &Rules) -
         return None;
     }
     let mut item = existing.cloned().unwrap_or_else(|| new_item(entry.cid));
+    if drops_held_owner(&item, &entry.pin) {
+        item.ownership = Ownership::Adopted;
+    }
     let created_s = entry.created_s;
     let same_mode = item.mode == entry.mode;
     item.revision = entry.revision;
@@ -86,6 +91,16 @@ pub fn apply_entry(existing: Option<&Item>, entry: PinsetEntry, rules: &Rules) -
         Assignment::Removed => unpin_if_claimed(&mut item, TrackerStatus::UnpinQueued, rules),
     }
     Some(item)
+}
+
+/// Whether a pin that waits for approval comes back without one of its owners. The new owners must not be able to end it.
+fn drops_held_owner(item: &Item, new_pin: &[u8]) -> bool {
+    if item.hold != Some(HoldReason::Guarded) || item.ownership != Ownership::Claimed {
+        return false;
+    }
+    let owners = |pin: &[u8]| types::Pin::decode(pin).map(|pin| pin.owners).unwrap_or_default();
+    let staying = owners(new_pin);
+    owners(&item.pin).iter().any(|owner| !staying.iter().any(|other| payer(other) == payer(owner)))
 }
 
 /// Applies the removal of a CID from the pinset. `index` is the log index of the removal. If the returned item

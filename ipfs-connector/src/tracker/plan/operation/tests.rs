@@ -328,3 +328,18 @@ fn only_an_attempt_that_gets_further_resets_the_back_off() {
         assert_eq!((item.attempts, item.fetched.blocks), (attempts, recorded));
     }
 }
+
+#[test]
+fn only_its_owner_takes_over_a_pin_that_waits_for_approval() {
+    let of = |owner: &str, revision: u64| {
+        PinsetEntry::of(&types::Pin { owners: vec![owner.to_owned()], ..pin(revision, &[OWN], &[]) }, &OWN.into())
+    };
+    let lost = apply_removal(&Item { pin: of("ann", 1).pin, ..pinned() }, 2, &rules());
+    let held = Item { hold: Some(HoldReason::Guarded), next_try_ms: None, ..lost };
+
+    for (owner, hold) in [("ann", None), ("eve", Some(HoldReason::Adopted))] {
+        let queued = apply_entry(Some(&held), of(owner, 3), &rules()).unwrap();
+        let again = apply_outcome(&queued, Outcome::Pinned, &rules(), 0.5);
+        assert_eq!(apply_removal(&again, 4, &rules()).hold, hold, "{owner}");
+    }
+}
