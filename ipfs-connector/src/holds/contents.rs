@@ -97,7 +97,9 @@ impl Holds {
     pub async fn keepers(&self, request: &KeepersCall) -> Result<KeepersReply> {
         let (cid, user) = (&cid_from_bytes(&request.cid)?, request.user.as_deref());
         let reader = if request.only_public { Reader::Stranger } else { Reader::Member };
-        let Some(node) = self.table.embedded() else { return Ok(KeepersReply::default()) };
+        let Some(node) = self.table.embedded() else {
+            return Ok(KeepersReply { is_unsure: self.has_store, ..KeepersReply::default() });
+        };
         if reader != Reader::Member && !node.needed(&[*cid], reader).await?.iter().any(|(is_needed, _)| *is_needed) {
             return Ok(KeepersReply::default());
         }
@@ -130,6 +132,7 @@ impl Holds {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
             was_private,
+            is_unsure: node.store().may_lack_holders(cid).await?,
         })
     }
 

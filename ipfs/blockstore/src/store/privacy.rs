@@ -97,6 +97,21 @@ impl Store {
         self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
     }
 
+    /// Whether the loss of the index may hide which pins need a block: the rebuild runs, has not seen one of the disks, or has
+    /// found the block, and no pin has reached it since.
+    pub async fn may_lack_holders(&self, cid: &Cid) -> Result<bool> {
+        if self.is_rebuilding() || self.has_unknown_disk() {
+            return Ok(true);
+        }
+        let query = concat!(
+            "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
+            block_id!("j.value"),
+            " WHERE b.holds = 0 AND b.size IS NOT NULL AND b.released_at = ?)"
+        );
+        let query = sqlx::query_scalar(query).bind(key_list([Key::of(cid)])).bind(RESCUED_AT);
+        self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
+    }
+
     /// Picks those of the `entries` below `root` that may be private for a reason of their own: they have a pin or a hold,
     /// have been released, or have a parent that is not among the private ones of these blocks.
     pub async fn suspects(&self, root: &Cid, entries: &[Cid]) -> Result<Vec<Cid>> {

@@ -199,3 +199,36 @@ async fn a_disk_is_replaced_with_one_command_but_not_by_that_of_another_peer() {
     eventually("the end of the old disk", || async { listed(peer).await["disks"].as_array().unwrap().len() == 2 })
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_part_of_a_private_pin_does_not_become_public_while_its_disk_and_its_index_are_missing() {
+    let (cluster, root) = (start(1, "1h").await, tempfile::tempdir().unwrap());
+    let [first, second, index, aside] = ["first", "second", "index", "aside"].map(|name| root.path().join(name));
+    let (peer, connector) = (&cluster.peer(0).folder, cluster.peer(0).service(ServiceKind::Connector).unwrap());
+    give_disks(peer, &[text(&first), text(&second)]).await;
+    ctl_prints(peer, &["disks", "move-index", text(&index)]).await;
+    until_state(peer, &first, "working").await;
+    let cid = crate::privacy::add(&cluster, &[1, 2], &["--private"]).await;
+    cluster.settle().await;
+    let (absent, other) = if stored::is_on_disk(&first, 1) { (&first, &second) } else { (&second, &first) };
+    let part = crate::privacy::piece_cid(1);
+    let assert_refused = async || {
+        let (code, output) = ctl(peer, &["pin", "add", "--no-status", &part]).await;
+        assert!(code != 0 && output.contains("may be part of a private pin"), "{output}");
+    };
+
+    connector.stop().await;
+    std::fs::rename(absent, &aside).unwrap();
+    std::fs::remove_dir_all(&index).unwrap();
+    connector.resume().await;
+    until_state(peer, other, "unknown").await;
+    assert_refused().await;
+
+    ctl_prints(peer, &["new-disk", text(&index)]).await;
+    until_state(peer, other, "working").await;
+    assert_refused().await;
+
+    std::fs::rename(&aside, absent).unwrap();
+    until_copy(&cluster, 0, &cid, "pinned", "").await;
+    crate::privacy::assert_hidden(&cluster, &[part]).await;
+}

@@ -41,6 +41,12 @@ impl Store {
         self.shared.disks.slots.lock().keys().cloned().collect()
     }
 
+    /// Whether a configured folder lacks its disk, and the index has never seen that disk.
+    pub(in crate::store) fn has_unknown_disk(&self) -> bool {
+        let slots = self.shared.disks.slots.lock().clone();
+        slots.iter().any(|(slot, failure)| failure.is_some() && self.shared.disks.in_slot(slot).is_empty())
+    }
+
     /// Labels a new or empty folder. Refuses one with the content of another peer, and accepts a former disk of this
     /// store.
     pub async fn label_disk(&self, folder: &Path) -> Result<()> {
