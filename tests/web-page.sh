@@ -8,8 +8,9 @@ folder=${FOLDER:-$(mktemp -d)}
 mkdir -p "$folder" docs/images
 make build
 PINFOLD_PICTURES=$(realpath "$folder") cargo test --locked --workspace --test e2e -- people_do_their_five_jobs browser::files
-cp "$folder/peer-away-1240-light.webp" docs/images/overview.webp
+cp "$folder/overview-1240-light.webp" docs/images/overview.webp
 cp "$folder/peer-away-390-dark.webp" docs/images/phone.webp
 cp "$folder/pin-1240-light.webp" docs/images/pin.webp
-cp "$folder/folder-1240-light.webp" docs/images/folder.webp
+cp "$folder/pictures-1240-light.webp" docs/images/folder.webp
+cp "$folder/history-1240-light.webp" docs/images/history.webp
 [ -n "${FOLDER:-}" ] || rm -r "$folder"

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::process::Command;
 
 /// The commands that this test runs, in this order.
-const EXAMPLES: [&str; 13] = [
+const EXAMPLES: [&str; 16] = [
     "ctl add --wait hello.txt",
     "ctl backup create",
     "ctl state export -f pinset.jsonl",
@@ -23,7 +23,13 @@ const EXAMPLES: [&str; 13] = [
     "ctl peers invite",
     "ctl approve",
     "ctl pin explain bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy",
+    // These come last, because they need a user, after which all commands need a login.
+    "ctl publish photos ./photos --private --preserve-mtime",
+    "ctl diff photos ./photos",
+    "ctl link photos/2026 --expire-in 7d",
 ];
+/// Creates the user of the guide about photos unless she exists, and logs in as that user.
+const LOG_IN: &str = "echo secret-1 | ctl user add ann > /dev/null 2>&1; export CLUSTER_CREDENTIALS=ann:secret-1;";
 /// Commands that this test does not run. They need other programs, zones, or a peer that has failed, stopped or moved
 /// its pins.
 const LEFT_OUT: [&str; 10] = [
@@ -116,6 +122,8 @@ async fn the_guides_show_what_the_programs_print() {
     std::fs::create_dir(folder.path().join("dist")).unwrap();
     std::fs::write(folder.path().join("dist/index.html"), "A blog").unwrap();
     std::fs::write(folder.path().join("hello.txt"), "Hello, Pinfold\n").unwrap();
+    std::fs::create_dir_all(folder.path().join("photos/2026")).unwrap();
+    std::fs::write(folder.path().join("photos/2026/lake.jpg"), "A lake").unwrap();
 
     let programs = TestCluster::ctl().parent().unwrap().display().to_string();
     for command in EXAMPLES {
@@ -125,8 +133,9 @@ async fn the_guides_show_what_the_programs_print() {
             let (code, ..) = cluster.run_ctl(0, &["pin", "add", "--wait", "-r", "1", cid]).await;
             assert_ne!(code, 0);
         }
+        let log_in = if command.contains(" photos") { LOG_IN } else { "" };
         let output = Command::new("sh")
-            .args(["-c", &format!("PATH={programs}:$PATH; {command} 2>&1")])
+            .args(["-c", &format!("PATH={programs}:$PATH; {log_in} {command} 2>&1")])
             .current_dir(folder.path())
             .env("PINFOLD_HOST", &cluster.peer(0).api)
             .env("IPFS_CLUSTER_PATH", &cluster.peer(0).folder)
