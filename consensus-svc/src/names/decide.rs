@@ -65,7 +65,8 @@ pub fn decide(change: &Change, context: &Context) -> Result<Name> {
     }
     apply(&mut name, change, context)?;
     if matches!(change, Change::Configure(request) if request.is_for_listing) {
-        name.is_only_listed = stored(label, context).is_none() && names::key::is_default(&name);
+        name.is_only_listed =
+            stored(label, context).is_none_or(|old| old.is_only_listed) && names::key::is_default(&name);
     }
     if (name.ttl_seconds, name.private) != (before.ttl_seconds, before.private) && !name.removed {
         name.sequence = next_sequence(name.sequence, context.now);
