@@ -92,6 +92,6 @@ impl Operations {
             copy.hold = 0;
             copy.parts.clear();
         }
-        Reservation { key: Vec::new(), revision: 0, account: 0, ..upload }
+        Reservation { key: Vec::new(), revision: 0, account: 0, departed: Vec::new(), ..upload }
     }
 }

@@ -19,6 +19,8 @@ use super::{Outcome, View, reservations};
 const REMOVED_ACCOUNT: &str = "uploads.removed.";
 /// The setting with the Unix time at which a removed peer last took the only copy of a kept upload.
 pub const DEPARTED_AT: &str = "uploads.departed_at";
+/// Maximum number of copies on removed peers that a record remembers.
+const MAX_DEPARTED: usize = 32;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
@@ -139,6 +141,8 @@ fn merge(view: &mut View, index: u64, new: &Reservation, max_copies: usize) {
         merged.size_bytes = new.size_bytes.max(old.size_bytes);
         merged.expire_at_seconds =
             if is_kept(&old) || is_kept(new) { 0 } else { new.expire_at_seconds.max(old.expire_at_seconds) };
+        merged.departed = old.departed;
+        merged.departed.retain(|gone| new.copies.iter().all(|copy| copy.hold != gone.hold));
         for mut copy in old.copies {
             let has_room = merged.copies.len() < max_copies;
             // The later hold of a peer stays, in whatever order the two are reported.
@@ -174,6 +178,17 @@ fn end(view: &mut View, index: u64, order: &EndUpload) {
     if ended.is_empty() {
         return;
     }
+    if order.copy.is_none() {
+        for copy in &record.departed {
+            end_hold(view, copy, order.reason());
+        }
+    }
+    // Such a copy has not ended on its disk, which must learn it if the whole upload ends before that disk returns.
+    let has_departed =
+        |copy: &UploadCopy| order.reason() == UploadEnd::Reported && view.peers.member(copy.peer_id()).is_none();
+    let departed = ended.into_iter().filter(has_departed).map(|copy| UploadCopy { parts: Vec::new(), ..copy });
+    record.departed.splice(..0, departed);
+    record.departed.truncate(MAX_DEPARTED);
     replace(view, index, record);
     if order.reason() != UploadEnd::Replaced {
         Arc::make_mut(&mut view.unpinned_sums).withdrawn_at = index;

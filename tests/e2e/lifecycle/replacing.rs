@@ -381,6 +381,29 @@ async fn replace_with_disk(cluster: &TestCluster) -> (Machine, PathBuf) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_upload_that_is_purged_after_the_removal_of_a_peer_does_not_return_with_its_disk() {
+    let cluster = start(3).await;
+    let first = &cluster.peer(0).folder;
+    let purged = add(&cluster, &[1], &["--no-pin", "--replication=3"]).await;
+    add(&cluster, &[2], &["--no-pin", "--replication=3"]).await;
+    cluster.peer(2).kill().await;
+    cluster.leader(&[0, 1]).await;
+    ctl_prints(first, &["peers", "rm", "--force", "peer2"]).await;
+    let gone = cluster.peer(2).peer_id.to_string();
+    let uploads = async || ctl_prints(first, &["--enc=json", "uploads", "ls"]).await;
+    eventually("records without that peer", || async { !uploads().await.contains(&gone) }).await;
+    ctl_prints(first, &["pin", "rm", "--no-status", "--purge", &purged]).await;
+
+    let disk = cluster.peer(2).folder.with_file_name("old-disk");
+    copy_folder(&cluster.peer(2).folder.join("ipfs"), &disk);
+    let new = Machine::init(&["--join", &invite(&cluster, &[]).await, "--data", disk.to_str().unwrap()]).await;
+    let _running = new.start();
+
+    eventually("the purge", || async { !stored::is_on_disk(&disk, 1) }).await;
+    assert!(stored::is_on_disk(&disk, 2) && !uploads().await.contains(&purged));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn purges_before_and_after_a_replacement_end_the_uploads_without_a_pin_on_its_disk() {
     let cluster = start(3).await;
     let first = &cluster.peer(0).folder;

@@ -93,3 +93,23 @@ fn a_removed_account_is_marked_until_its_last_record_has_ended() {
         assert_eq!(removed_accounts(&view.settings).len(), marks);
     }
 }
+
+#[test]
+fn the_copy_of_a_removed_peer_ends_with_its_upload_unless_its_disk_has_returned() {
+    for (has_returned, expected) in [(false, UploadEnd::Cancelled), (true, UploadEnd::Reported)] {
+        let mut view = View::default();
+        keep_on(&mut view, 1, &[copy(1, 10), copy(2, 20)], 0);
+        let order =
+            |copy, reason: UploadEnd| Change::End(EndUpload { id: ID, up_to_index: 0, copy, reason: reason.into() });
+        apply(&mut view, 2, order(Some(copy(2, 20)), UploadEnd::Reported));
+        assert_eq!(charged(&view), 100);
+        if has_returned {
+            let claimed = upload(&view, &[copy(3, 20)], 0);
+            apply(&mut view, 3, Change::Adopt(claimed));
+        }
+
+        apply(&mut view, 4, order(None, UploadEnd::Cancelled));
+
+        assert!(ended_holds(&view).contains(&(2, 20, expected)), "{:?}", ended_holds(&view));
+    }
+}
