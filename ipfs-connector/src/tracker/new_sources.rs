@@ -43,6 +43,6 @@ fn sources(peerset: &PeerSet) -> BTreeSet<u64> {
     peerset.storing().filter(|peer| peer.state != PeerState::Away).map(|peer| peer.node_id).collect()
 }
 
-fn lacks_source(item: &Item) -> bool {
+pub fn lacks_source(item: &Item) -> bool {
     !is_given_up(item) && (item.is_damaged() || matches!(item.reason, Reason::NoProviders | Reason::Stalled))
 }

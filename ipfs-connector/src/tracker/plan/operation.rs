@@ -216,11 +216,12 @@ fn unpin_if_claimed(item: &mut Item, settled: TrackerStatus, rules: &Rules) {
         }
         Ownership::Claimed | Ownership::Inherited | Ownership::Widened => {
             let held_before = item.pending == Some(Operation::Unpin) && item.hold.is_some();
-            let hold = item.hold;
+            let (hold, why) = (item.hold, item.error.clone());
             queue_unpin(item, settled, rules);
             if held_before && hold == Some(HoldReason::Guarded) {
                 item.hold = Some(HoldReason::Guarded);
                 item.next_try_ms = None;
+                item.error = why;
             } else if rules.comparing {
                 item.hold = Some(HoldReason::Comparing);
                 item.next_try_ms = None;

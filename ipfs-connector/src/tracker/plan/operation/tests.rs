@@ -343,3 +343,13 @@ fn only_its_owner_takes_over_a_pin_that_waits_for_approval() {
         assert_eq!(apply_removal(&again, 4, &rules()).hold, hold, "{owner}");
     }
 }
+
+#[test]
+fn a_guarded_unpin_keeps_its_reason_when_the_cid_is_pinned_elsewhere() {
+    let lost = apply_removal(&pinned(), 2, &rules());
+    let held = Item { hold: Some(HoldReason::Guarded), next_try_ms: None, error: "on hold".to_owned(), ..lost };
+    let elsewhere =
+        PinsetEntry { assignment: Assignment::Remote, ..PinsetEntry::of(&pin(3, &[OWN], &[]), &OWN.into()) };
+    let after = apply_entry(Some(&held), elsewhere, &rules()).unwrap();
+    assert_eq!((after.hold, after.error), (held.hold, held.error));
+}
