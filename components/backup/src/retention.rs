@@ -43,7 +43,7 @@ pub struct Retention {
     /// Only backups of this cluster expire. `None`: those of all clusters count together.
     pub cluster_id: Option<String>,
     /// Delete every block that is not needed, even if no backup expires. Otherwise the newest backup with the keys of
-    /// the names stays too, because scheduled backups never have them.
+    /// the names stays too, because scheduled backups usually lack them.
     pub thorough: bool,
 }
 

@@ -15,7 +15,7 @@ use crate::output;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Link {
-    /// A name, the name of a pin or the CID of a pin, with an optional path: photos/2026
+    /// A name, the label of a pin or the CID of a pin, with an optional path: photos/2026
     #[arg(value_name = "NAME|CID[/PATH]", required_unless_present = "end_all")]
     content: Option<ContentArg>,
     /// End the link after this time, such as 12h or 30d, or after a date; at most 366 days

@@ -23,7 +23,7 @@ pub struct PinAdd {
     /// Content to pin: a CID, /ipfs/<cid>/a/b, /ipns/<name>, or a URL of these
     #[arg(value_name = "CID|PATH")]
     pub target: Option<String>,
-    /// Pin all CIDs in this file, or from standard input if FILE is -. The file has a CID and an optional name on each
+    /// Pin all CIDs in this file, or from standard input if FILE is -. The file has a CID and an optional label on each
     /// line, or is CSV, TSV, JSON, or the output of `pin ls` or `add` of `ipfs` or a cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["target", "no_status", "wait_limit"])]
     pub from_file: Option<PathBuf>,

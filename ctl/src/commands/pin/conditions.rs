@@ -9,13 +9,13 @@ use crate::peer_names::PeerArg;
 #[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 #[group(conflicts_with = "cid")]
 pub struct Conditions {
-    /// List only pins with exactly this name
+    /// List only pins with exactly this label
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// List only pins whose name begins with this text
+    /// List only pins whose label begins with this text
     #[arg(long, value_name = "TEXT")]
     pub name_prefix: Option<String>,
-    /// List only pins whose name contains this text, ignoring case
+    /// List only pins whose label contains this text, ignoring case
     #[arg(long, value_name = "TEXT")]
     pub name_contains: Option<String>,
     /// List only pins with this metadata; repeatable

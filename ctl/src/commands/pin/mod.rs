@@ -73,7 +73,7 @@ pub enum PinCommand {
     Follow(follow::PinFollow),
     /// Unpin a CID, a path, or all pins that match --filter
     Rm(PinRm),
-    /// Bring back a pin that was removed or has expired, with its name and options.
+    /// Bring back a pin that was removed or has expired, with its label and options.
     ///
     /// This works for as long as a peer or the IPFS network has the content. `ctl pin ls --removed` lists the pins. To undo
     /// a mistaken `ctl pin rm --filter`, use the same --filter, and --since.

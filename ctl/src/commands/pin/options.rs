@@ -18,7 +18,7 @@ pub struct PinOptions {
     /// Names or IDs of preferred peers, separated by commas. If they are not available, other peers store the content
     #[arg(long, visible_alias = "allocs", value_delimiter = ',', value_name = "PEER,…")]
     pub allocations: Vec<PeerArg>,
-    /// Name of the pin; "" for no name
+    /// Label of the pin; "" for no label
     #[arg(short, long, alias = "pin-name")]
     pub name: Option<String>,
     /// Unpin automatically after this time, such as 12h, 30d, 6mo or 10y, or after a date; "never" for no expiry

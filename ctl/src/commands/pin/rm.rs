@@ -17,7 +17,7 @@ use pinfold_common::model::pin_filter::Condition;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinRm {
-    /// Content to unpin: a CID, the name of one of your pins, /ipfs/<cid>/a/b or /ipns/<name>
+    /// Content to unpin: a CID, the label of one of your pins, /ipfs/<cid>/a/b or /ipns/<name>
     #[arg(value_name = "CID|PATH", required_unless_present = "filter", conflicts_with = "filter")]
     pub target: Option<String>,
     /// Unpin all pins that match name=PATTERN, file=PATTERN, owner=PATTERN or meta.<key>=PATTERN, where * stands for

@@ -26,7 +26,7 @@ pub struct PinUpdate {
     /// New content to pin: a CID, /ipfs/<cid>/a/b or /ipns/<name>
     #[arg(value_name = "CID|PATH")]
     pub target: String,
-    /// Name of the new pin. If empty, the name of the existing pin is used
+    /// Label of the new pin. If empty, the label of the existing pin is used
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub name: String,
     /// Time after which the new pin expires, such as 12h, 30d, 6mo or 10y, or a date

@@ -24,7 +24,7 @@ use crate::progress;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PinVerify {
-    /// CID or name of the pin
+    /// CID or label of the pin
     #[arg(required_unless_present_any = ["all", "filter"], conflicts_with_all = ["all", "filter"])]
     pub cid: Option<PinArg>,
     /// Verify all pins
