@@ -1,7 +1,9 @@
 //! Removes the earlier versions of a name, and purges what only they had.
 
+use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::{content, stored};
 
 use super::{cid_of, status_for_strangers, write};
 
@@ -44,4 +46,32 @@ async fn a_purge_deletes_what_only_earlier_versions_and_edits_had() {
     cluster.settle().await;
     cluster.ctl_prints(0, &["ipfs", "gc"]).await;
     assert_eq!(cluster.ctl_prints(1, &["cat", "album/passing"]).await, "only within a burst");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_leaves_the_current_version_on_a_peer_that_stands_in() {
+    let cluster = TestCluster::start(3).await;
+    cluster.ctl_prints(0, &["files", "mkdir", "album"]).await;
+    cluster.ctl_prints(0, &["name", "set", "album", "--replication=2"]).await;
+    let root = cid_of(&cluster.ctl_json(0, &["files", "mkdir", "album/first"]).await);
+    cluster.settle().await;
+    let allocations = cluster.rest(0).allocations().await.remove(&root).unwrap().allocations.unwrap();
+    let holders: Vec<usize> = allocations.iter().map(|id| cluster.index_of(&id.parse().unwrap())).collect();
+    let stand_in = (0..3).find(|peer| !holders.contains(peer)).unwrap();
+    cluster.peer(holders[0]).service(ServiceKind::Connector).unwrap().stop().await;
+
+    let local = tempfile::tempdir().unwrap();
+    let (kept, removed) = (content::bytes(1, 100_000), content::bytes(2, 100_000));
+    let paths = [write(local.path(), "kept", &kept), write(local.path(), "removed", &removed)];
+    let has = |data: &[u8]| stored::find(cluster.peer(stand_in), data).is_some();
+    eventually("an edit that reaches the stand-in", || async {
+        let code = cluster.run_ctl(stand_in, &["files", "put", &paths[0], &paths[1], "album/"]).await.0;
+        (code == 0 && has(&kept) && has(&removed)).then_some(())
+    })
+    .await;
+    cluster.ctl_prints(stand_in, &["files", "rm", "album/removed"]).await;
+
+    cluster.ctl_prints(stand_in, &["name", "prune", "--purge", "album"]).await;
+    eventually("the purge", || async { (!has(&removed)).then_some(()) }).await;
+    assert!(has(&kept), "the second copy is gone");
 }
