@@ -66,9 +66,12 @@ pub fn shown(name: &Name, with_key: bool) -> Name {
     Name { key, records, has_key: !name.key.is_empty(), ..name.clone() }
 }
 
-/// Returns the names of a state that has been restored, recovered or imported.
+/// Returns the names of a state that has been restored, recovered or imported. The index of a purge means nothing in the
+/// new log.
 pub fn after_restore(names: &Names) -> Arc<Names> {
-    let changed = |name: &Arc<Name>| Arc::new(decide::comparing_again(name.as_ref().clone(), Timestamp::now()));
+    let changed = |name: &Arc<Name>| {
+        Arc::new(decide::comparing_again(Name { purged_index: 0, ..name.as_ref().clone() }, Timestamp::now()))
+    };
     Arc::new(names.iter().map(|(label, name)| (label.clone(), changed(name))).collect())
 }
 

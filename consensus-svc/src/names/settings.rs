@@ -317,6 +317,7 @@ fn check_against_others(name: &Name, all: &Names) -> Result<()> {
 pub fn restored(saved: &Name, others: &Names) -> Result<Name> {
     let mut name = Name {
         revision: 0,
+        purged_index: 0,
         removed: false,
         has_key: false,
         paused: false,

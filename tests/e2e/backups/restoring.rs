@@ -39,6 +39,25 @@ async fn a_restore_on_one_machine_keeps_all_options_and_the_copies_follow_when_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_was_purged_can_be_edited_after_its_restore() {
+    let folder = tempfile::tempdir().unwrap();
+    let target = Target::folder(folder.path());
+    let cluster = TestCluster::start(1).await;
+    // The log of the new cluster is shorter than this one.
+    for number in 0..10 {
+        cluster.ctl_prints(0, &["files", "mkdir", &format!("album/{number}")]).await;
+    }
+    cluster.ctl_prints(0, &["name", "prune", "--purge", "album"]).await;
+    target.run(&cluster, "push", &[]).await;
+    drop(cluster);
+
+    let cluster = TestCluster::start(1).await;
+    target.run(&cluster, "restore", &[]).await;
+    cluster.ctl_prints(0, &["files", "mkdir", "album/later"]).await;
+    assert_eq!(cluster.ctl_prints(0, &["ls", "album"]).await.lines().count(), 11);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn blocks_that_several_pins_need_are_sent_once() {
     let folder = tempfile::tempdir().unwrap();
     let target = Target::folder(folder.path());

@@ -335,6 +335,15 @@ fn a_restored_share_publishes_none_of_its_old_lists() {
 }
 
 #[test]
+fn a_purge_in_an_earlier_log_does_not_block_the_edits_of_a_restored_name() {
+    let saved = Name { purged_index: 1000, ..World::default().publish(1, None).unwrap() };
+    assert_eq!(World::default().change(Change::Restore(saved.clone())).unwrap().purged_index, 0);
+
+    let imported = crate::names::after_restore(&Names::from([(saved.name.clone(), Arc::new(saved))]));
+    assert!(imported.values().all(|name| name.purged_index == 0));
+}
+
+#[test]
 fn a_restored_key_does_not_take_the_name_of_a_newer_key() {
     let key = |label: &str| Name {
         name: label.to_owned(),
