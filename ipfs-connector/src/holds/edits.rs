@@ -77,6 +77,10 @@ fn name_of<'a>(hold: &Hold, names: &'a [Name]) -> Option<&'a Name> {
     names.iter().find(|name| name.name == label && holder(name).user == hold.user)
 }
 
+fn is_ahead(hold: &Hold, names: &[Name]) -> bool {
+    name_of(hold, names).is_some_and(|name| Terms::of(hold).revision > name.revision)
+}
+
 pub fn is_of_edit(hold: &Hold) -> bool {
     hold.stage == Stage::Waiting && holding_name(&hold.user).is_some()
 }
@@ -141,6 +145,7 @@ impl Holds {
             if page.is_empty() {
                 continue;
             }
+            self.renumber(&mut page).await?;
             let names = self.names("").await?;
             let (traces, holds): (Vec<Hold>, Vec<Hold>) = page.into_iter().partition(|hold| Terms::of(hold).is_trace);
             self.review_holds(node, holds, &names).await?;
@@ -151,6 +156,22 @@ impl Holds {
             !known.is_empty()
         });
         Ok(())
+    }
+
+    /// After a restore, holds may have revisions that the new log has not reached. Its first purge must end them too.
+    async fn renumber(&self, holds: &mut [Hold]) -> Result<()> {
+        let names = self.names("").await?;
+        // This peer may only lag behind.
+        if !holds.iter().any(|hold| is_ahead(hold, &names)) || !self.tracker.catch_up().await {
+            return Ok(());
+        }
+        let known = self.names("").await?;
+        let mut changed = Vec::new();
+        for hold in holds.iter_mut().filter(|hold| is_ahead(hold, &known)) {
+            hold.number = Terms { revision: 1, ..Terms::of(hold) }.number();
+            changed.push(hold.clone());
+        }
+        self.table.update(changed).await
     }
 
     async fn review_holds(&self, node: &EmbeddedNode, holds: Vec<Hold>, names: &[Name]) -> Result<()> {

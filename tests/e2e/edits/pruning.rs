@@ -2,7 +2,7 @@
 
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
-use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::{content, stored};
 
 use super::{cid_of, status_for_strangers, write};
@@ -74,4 +74,33 @@ async fn a_purge_leaves_the_current_version_on_a_peer_that_stands_in() {
     cluster.ctl_prints(stand_in, &["name", "prune", "--purge", "album"]).await;
     eventually("the purge", || async { (!has(&removed)).then_some(()) }).await;
     assert!(has(&kept), "the second copy is gone");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_reaches_the_edits_that_a_restore_has_undone() {
+    let cluster = TestCluster::start(1).await;
+    cluster.ctl_prints(0, &["files", "mkdir", "--public", "album/first"]).await;
+    let created = cluster.ctl_prints(0, &["backup", "create"]).await;
+    let backup = created.split(" | ").next().unwrap();
+    // The restored log does not reach the indexes of the later edits.
+    for number in 0..10 {
+        cluster.ctl_prints(0, &["files", "mkdir", &format!("album/{number}")]).await;
+    }
+    let passing = cid_of(&cluster.ctl_json(0, &["files", "mkdir", "album/passing"]).await);
+    cluster.ctl_prints(0, &["files", "mv", "album/passing", "album/last"]).await;
+    cluster.settle().await;
+
+    let peer = cluster.peer(0);
+    peer.stop().await;
+    let mut restore = tokio::process::Command::new(TestCluster::ctl());
+    restore.arg("--config").arg(&peer.folder).args(["backup", "restore", "--force", backup]);
+    let output = restore.output().await.unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    peer.resume().await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+    let has_status = async |status: u16| (status_for_strangers(&cluster, &passing).await == status).then_some(());
+    eventually("the root of the edit", || has_status(200)).await;
+
+    cluster.ctl_prints(0, &["name", "prune", "--purge", "album"]).await;
+    eventually("the purge", || has_status(404)).await;
 }
