@@ -72,6 +72,9 @@ async fn a_local_folder_is_not_mistaken_for_its_pin_or_for_an_emptied_one() {
     assert!(keeper.run(&format!("mkdir letters && ctl diff {cid} letters")).await.errors.contains("write ./letters"));
     keeper.fails(&format!("mv photos disk && mkdir -p photos/mount && {publish}"), "mount its disk").await;
     keeper.fails(&format!("XDG_CACHE_HOME=$PWD/other-cache {publish}"), "mount its disk").await;
+    // Publishing it under another name proves nothing about the directory.
+    keeper.ok("ctl publish --force other photos && ctl publish third photos").await;
+    keeper.fails(publish, "mount its disk").await;
     keeper.ok(&format!("{publish} --force")).await;
     keeper.ok(&format!("mkdir photos/more && {publish}")).await;
     let history = keeper.ok("ctl --enc json name history letters").await.out;

@@ -12,8 +12,9 @@ pub struct SourceFolder {
     path: PathBuf,
     /// What distinguishes it from other directories that are at the same path at other times.
     identity: String,
-    /// The files with the identity from the last run: for the path as it is given, and without its links. There are none
-    /// without a cache.
+    is_empty: bool,
+    /// The files with the identity from the last run that found files: for the path as it is given, and without its links.
+    /// There are none without a cache.
     records: Vec<PathBuf>,
 }
 
@@ -26,7 +27,7 @@ pub enum Verdict {
 
 impl SourceFolder {
     /// `None` if this is no folder.
-    pub fn of(path: &Path) -> Option<SourceFolder> {
+    pub fn of(path: &Path, walk: &Walk) -> Option<SourceFolder> {
         let folder = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_dir)?;
         // The inode of a deleted directory may be used again.
         let identity = format!("{} {} {:?}", folder.dev(), folder.ino(), folder.created().ok());
@@ -37,16 +38,17 @@ impl SourceFolder {
         };
         let places = [std::path::absolute(path).ok()?.components().collect(), path.canonicalize().ok()?];
         let records = places.into_iter().filter_map(record).collect();
-        Some(SourceFolder { path: path.to_owned(), identity, records })
+        // The first file ends the walk with an error. So does an entry that cannot be read, which the upload reports.
+        let stop_at_file = |found: &super::Found| if found.metadata.is_dir() { Ok(()) } else { Err(Failure::Exit(0)) };
+        let is_empty = walk.visit(path, stop_at_file).is_ok();
+        Some(SourceFolder { path: path.to_owned(), identity, is_empty, records })
     }
 
     /// Fails if the folder has no files, and is another directory than in the last run.
-    pub fn check(&self, walk: &Walk) -> Outcome<Verdict> {
+    pub fn check(&self) -> Outcome<Verdict> {
         let earlier: Vec<String> = self.records.iter().flat_map(std::fs::read_to_string).collect();
         let is_another = earlier.iter().any(|earlier| *earlier != self.identity);
-        // The first file ends the walk with an error. So does an entry that cannot be read, which the upload reports.
-        let stop_at_file = |found: &super::Found| if found.metadata.is_dir() { Ok(()) } else { Err(Failure::Exit(0)) };
-        if (!is_another && !earlier.is_empty()) || walk.visit(&self.path, stop_at_file).is_err() {
+        if !self.is_empty || (!is_another && !earlier.is_empty()) {
             Ok(Verdict::Plausible)
         } else if is_another {
             Err(self.refusal("is not the directory that was read last time"))
@@ -63,10 +65,15 @@ impl SourceFolder {
         failed(&self.path, why)
     }
 
-    /// The cache reports it if its folder cannot be written.
+    /// A directory that has never had files may be a mount point, so it gets no record. The cache reports it if its folder
+    /// cannot be written.
     pub fn remember(&self) {
         for record in &self.records {
-            let _ = std::fs::write(record, &self.identity);
+            if !self.is_empty {
+                let _ = std::fs::write(record, &self.identity);
+            } else if std::fs::read_to_string(record).is_ok_and(|earlier| earlier != self.identity) {
+                let _ = std::fs::remove_file(record);
+            }
         }
     }
 }

@@ -50,9 +50,9 @@ impl Publication {
         if recipe.is_none() {
             check_single_root(&path)?;
         }
-        let source = SourceFolder::of(&path);
+        let source = SourceFolder::of(&path, &walk);
         let verdict = match &source {
-            Some(source) if !publish.force => source.check(&walk)?,
+            Some(source) if !publish.force => source.check()?,
             Some(_) | None => Verdict::Plausible,
         };
         let input = Input::Path { path, name: publish.name.clone().into() };
