@@ -1,5 +1,6 @@
 //! Removes the earlier versions of a name, and purges what only they had.
 
+use ctl::local::cluster::Ipfs;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TIMEOUT, TestCluster};
@@ -103,4 +104,25 @@ async fn a_purge_reaches_the_edits_that_a_restore_has_undone() {
 
     cluster.ctl_prints(0, &["name", "prune", "--purge", "album"]).await;
     eventually("the purge", || has_status(404)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_can_be_removed_from_a_full_peer() {
+    let settings = vec![("ipfs.embedded.storage_max_bytes", 20_000_000.into())];
+    let cluster = TestCluster::start_with(1, Ipfs::Embedded { gateways: Vec::new() }, settings).await;
+    let local = tempfile::tempdir().unwrap();
+    let put = async |seed: u64| {
+        let path = write(local.path(), &seed.to_string(), content::bytes(seed, 4_800_000));
+        cluster.run_ctl(0, &["files", "put", &path, "album/"]).await
+    };
+    cluster.ctl_prints(0, &["files", "mkdir", "album"]).await;
+    for seed in 1..=4 {
+        assert_eq!(put(seed).await.0, 0);
+    }
+    eventually("a full peer", || async { put(5).await.2.contains("disk full").then_some(()) }).await;
+
+    cluster.ctl_prints(0, &["files", "mv", "album/1", "album/first"]).await;
+    cluster.ctl_prints(0, &["files", "rm", "album/2", "album/3"]).await;
+    cluster.ctl_prints(0, &["name", "prune", "--purge", "album"]).await;
+    eventually("room for another file", || async { (put(5).await.0 == 0).then_some(()) }).await;
 }

@@ -55,11 +55,32 @@ impl Destinations {
         Destinations::placed(context, cluster, name, &version::params(cluster, name).await?).await
     }
 
+    /// The holders of the current version, even if they are full. `None` if its pin lists none.
+    pub async fn holders_of(context: &AddContext, cluster: &Cluster, name: &Name) -> Result<Option<Destinations>> {
+        let Some(cid) = optional_cid(current(name))? else { return Ok(None) };
+        let pin = context.target.find_pin(&cid).await?.unwrap_or_default();
+        let holders = peers_from_bytes(&pin.allocations)?;
+        if holders.is_empty() {
+            return Ok(None);
+        }
+        let min_copies = pin.options.map_or(0, |options| options.replication_factor_min);
+        let min_peers = usize::try_from(min_copies).unwrap_or(0).clamp(1, holders.len());
+        Destinations::on(context, cluster, name, holders, min_peers).await.map(Some)
+    }
+
     async fn placed(context: &AddContext, cluster: &Cluster, name: &Name, params: &AddParams) -> Result<Destinations> {
         let (placement, _) = place(context, params).await?;
         let min_peers = placement.min_destinations();
-        let mut peers = placement.destinations;
+        Destinations::on(context, cluster, name, placement.destinations, min_peers).await
+    }
 
+    async fn on(
+        context: &AddContext,
+        cluster: &Cluster,
+        name: &Name,
+        mut peers: Vec<PeerId>,
+        min_peers: usize,
+    ) -> Result<Destinations> {
         // While a version moves, its only complete copies may be on peers that get no new pins.
         let current = optional_cid(current(name))?;
         if let Some(cid) = &current {

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use pinfold_common::ids::{optional_cid, peers_to_bytes};
 use pinfold_common::model::names::{current, holder, is_tree};
 use pinfold_common::model::pin::Privacy;
-use pinfold_common::{Code, Error, Result};
+use pinfold_common::{Cid, Code, Error, Result};
 use pinfold_proto::consensus::change_name_call::Change as NameChange;
 use pinfold_proto::consensus::{CommitEdit, UnpinCall};
 use pinfold_proto::types::{Name, PublishName, Shape};
@@ -116,10 +116,13 @@ impl Operations {
         while let Some(mut jobs) = pending.pop() {
             let results: Vec<Result<Name, EditError>> = match self.commit_batch(label, &jobs).await {
                 Ok((name, results)) => results.into_iter().map(|result| result.map(|()| name.clone())).collect(),
-                // The quota or the check of a site may refuse only some of the edits.
+                // The quota, full peers or the check of a site may refuse only some of the edits.
                 Err(error)
                     if jobs.len() > 1
-                        && matches!(error.code, Code::OverQuota | Code::Rejected | Code::InvalidArgument) =>
+                        && matches!(
+                            error.code,
+                            Code::OverQuota | Code::StorageFull | Code::Rejected | Code::InvalidArgument
+                        ) =>
                 {
                     let later = jobs.split_off(jobs.len() / 2);
                     pending.extend([later, jobs]);
@@ -217,8 +220,17 @@ impl Operations {
 
         let written_bytes = blocks.iter().map(|block| block.data.len() as u64).sum();
         let blocks = &blocks;
-        let store = |destinations: Destinations| async move { destinations.edit(blocks.clone(), result.cid).await };
-        let held = Destinations::of(&self.uploads, &self.cluster, name).await?.with(&self.cluster, name, store).await?;
+        let adds_files = commit.linked_bytes > 0 || jobs.iter().any(|job| !job.blocks.is_empty());
+        let held = match self.store_on_available(name, blocks, result.cid).await {
+            // Full peers get no uploads, but removing files is how a user makes room on them.
+            Err(error) if !adds_files && matches!(error.code, Code::StorageFull | Code::Unavailable) => {
+                let Some(holders) = Destinations::holders_of(&self.uploads, &self.cluster, name).await? else {
+                    return Err(error);
+                };
+                holders.edit(blocks.clone(), result.cid).await.map_err(|_| error)?
+            }
+            held => held?,
+        };
         self.recent_blocks.replace(root, result.cid, blocks);
         let commit = CommitEdit {
             edited: current(name).to_vec(),
@@ -232,6 +244,11 @@ impl Operations {
             ..commit
         };
         Ok(Stored { results, commit, held: Some(held) })
+    }
+
+    async fn store_on_available(&self, name: &Name, blocks: &[Block], root: Cid) -> Result<Held> {
+        let store = |destinations: Destinations| async move { destinations.edit(blocks.to_vec(), root).await };
+        Destinations::of(&self.uploads, &self.cluster, name).await?.with(&self.cluster, name, store).await
     }
 }
 
