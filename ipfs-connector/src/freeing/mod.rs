@@ -37,7 +37,7 @@ use crate::tracker::{PAGE, Tracker};
 
 const COMPARE_DEADLINE: Duration = Duration::from_secs(3);
 /// The statuses of pins that the node has not finished.
-const UNFINISHED: u32 =
+pub const UNFINISHED: u32 =
     TrackerStatus::PinQueued.bit() | TrackerStatus::PinError.bit() | TrackerStatus::UnexpectedlyUnpinned.bit();
 
 /// The rows of the tracker's table whose blocks must stay.

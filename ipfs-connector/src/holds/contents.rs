@@ -16,6 +16,7 @@ use pinfold_common::model::reservation::{as_raw, is_for_edit, root_key};
 use pinfold_common::model::viewer::part_of_user;
 use pinfold_proto::connector::OverlapReply;
 use pinfold_proto::connector::{ContentsReply, KeepersCall, KeepersReply, SuspectsCall, SuspectsReply};
+use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Pin;
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -23,6 +24,7 @@ use tokio::sync::mpsc;
 use super::Holds;
 use super::edits::{is_of_edit, is_of_link, is_public};
 use crate::error::Result;
+use crate::freeing::UNFINISHED;
 use crate::hold_table::record_of;
 use crate::node::{IpfsNode, NodeError};
 use crate::tracker::owned;
@@ -132,8 +134,14 @@ impl Holds {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
             was_private,
-            is_unsure: node.store().may_lack_holders(cid).await?,
+            is_unsure: node.store().may_lack_holders(cid).await? && self.has_unfinished_pin().await?,
         })
+    }
+
+    /// Once all pins are complete again, the index knows which of them need a block.
+    async fn has_unfinished_pin(&self) -> Result<bool> {
+        let store = &self.tracker.store;
+        Ok(!self.are_restored().await? || !store.page(&CidBytes::default(), UNFINISHED, 1).await?.is_empty())
     }
 
     pub async fn suspects(&self, request: &SuspectsCall) -> Result<SuspectsReply> {
