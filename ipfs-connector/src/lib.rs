@@ -227,7 +227,7 @@ async fn run_with(
         node: node.clone(),
         consensus: consensus.clone(),
     });
-    let privacy = privacy::PrivacyFollower::new(tracker.clone());
+    let privacy = privacy::PrivacyFollower::new(tracker.clone(), holds.clone(), &config.folder);
     let privacy_names = names.clone();
     let privacy_interval = config.tracker.check_interval;
     let ipns = is_public.then(|| {

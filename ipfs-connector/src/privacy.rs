@@ -2,6 +2,7 @@
 //! module passes on later changes, and hides what is left from the time when the content was public.
 
 use std::collections::HashMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use futures::future::try_join_all;
 use ipfs_node::{EmbeddedNode, Reader, Seal};
 use pinfold_common::idle::doze;
 use pinfold_common::ids::{Cid, cid_from_bytes};
+use pinfold_common::machine::member::REJOINED_FILE;
 use pinfold_common::model::names::NamesView;
 use pinfold_common::model::peerset::PeersHandle;
 use pinfold_common::model::pin::Exposure;
@@ -25,6 +27,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{ConnectorError, Result};
+use crate::holds::Holds;
 use crate::network::equivalent_cids;
 use crate::node::KUBO_CANNOT_HIDE;
 use crate::tracker::plan::item::Item;
@@ -51,6 +54,9 @@ const CALL_DEADLINE: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct PrivacyFollower {
     tracker: Tracker,
+    holds: Holds,
+    /// This file exists from a rejoin until the pins have been compared with the pinset.
+    rejoined_file: PathBuf,
     /// Locked while the node is told an exposure, so that an older one does not overtake a newer one.
     turn: Arc<Mutex<()>>,
 }
@@ -84,14 +90,14 @@ pub async fn is_private(tracker: &Tracker, cid: &Cid) -> Result<bool> {
 }
 
 impl PrivacyFollower {
-    pub fn new(tracker: Tracker) -> PrivacyFollower {
-        PrivacyFollower { tracker, turn: Arc::default() }
+    pub fn new(tracker: Tracker, holds: Holds, peer_folder: &Path) -> PrivacyFollower {
+        PrivacyFollower { tracker, holds, rejoined_file: peer_folder.join(REJOINED_FILE), turn: Arc::default() }
     }
 
     /// `interval` is that of the comparison of all pins.
     pub async fn run(&self, node: &EmbeddedNode, names: NamesView, peers: PeersHandle, interval: Duration) {
         tokio::join!(
-            self.follow_pins(node),
+            self.follow_pins(node, peers.clone()),
             self.follow_names(node, names),
             self.compare(node, peers.clone(), interval),
             self.follow_held(node, peers.clone()),
@@ -99,9 +105,26 @@ impl PrivacyFollower {
         );
     }
 
-    async fn follow_pins(&self, node: &EmbeddedNode) {
+    /// Hides what has become private while this peer or its disk was away. Strangers get nothing from the disk meanwhile.
+    async fn catch_up(&self, node: &EmbeddedNode, peers: &PeersHandle) {
+        let began = Instant::now();
+        // A disk that returns under a new membership may be any age.
+        while self.tracker.store.cursor().is_none() || self.rejoined_file.exists() {
+            if began.elapsed() >= CATCH_UP_DEADLINE {
+                node.set_seal(Seal::Closed);
+            }
+            sleep(WAIT_PAUSE).await;
+        }
         // Without a leader, the peer serves what it knew to be public.
-        let _ = timeout(CATCH_UP_DEADLINE, self.tracker.catch_up()).await;
+        if timeout(CATCH_UP_DEADLINE, self.tracker.catch_up()).await.unwrap_or(false)
+            && let Err(error) = tokio::try_join!(self.hide_held(node, peers), self.holds.hide_edits(node))
+        {
+            tracing::debug!(%error, "cannot hide what has become private; retrying");
+        }
+    }
+
+    async fn follow_pins(&self, node: &EmbeddedNode, peers: PeersHandle) {
+        self.catch_up(node, &peers).await;
         loop {
             let passing = async {
                 let is_done = self.pass_on(node).await?;
@@ -232,7 +255,7 @@ impl PrivacyFollower {
     async fn must_hide(&self, cid: &CidBytes, peers: &PeersHandle) -> Result<bool> {
         let has_private = peers.current().has_private;
         // The roots within a burst of edits leave no removal.
-        if has_private && !provenance::has_changed(self.tracker.node.as_ref()).await {
+        if peers.current().has_had_private && !provenance::has_changed(self.tracker.node.as_ref()).await {
             return Ok(true);
         }
         let mut pinset = PinsClient::new(self.tracker.consensus.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);

@@ -158,6 +158,23 @@ impl Holds {
         Ok(())
     }
 
+    /// Only hides the holds of private names, so that strangers need not wait for a whole review after a start.
+    pub async fn hide_edits(&self, node: &EmbeddedNode) -> Result<()> {
+        let mut pages = self.table.pages(Stage::Waiting);
+        while let Some(mut page) = pages.next().await? {
+            page.retain(|hold| is_of_edit(hold) && is_public(hold));
+            if page.is_empty() {
+                continue;
+            }
+            let names = self.names("").await?;
+            page.retain(|hold| name_of(hold, &names).is_some_and(|name| name.private));
+            if !page.is_empty() {
+                node.store().set_privacy(&Vec::from_iter(page.iter().map(|hold| hold.id)), Privacy::Private).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// After a restore, holds may have revisions that the new log has not reached. Its first purge must end them too.
     async fn renumber(&self, holds: &mut [Hold]) -> Result<()> {
         let names = self.names("").await?;

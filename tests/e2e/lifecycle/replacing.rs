@@ -435,7 +435,7 @@ async fn a_replacement_hides_a_pin_that_became_private_before_its_removal() {
     let cid = upload_to(&cluster, &[0, 2], 1).await;
     cluster.peer(2).kill().await;
     cluster.leader(&[0, 1]).await;
-    ctl(first, &["pin", "set", "--private", &cid]).await;
+    ctl_prints(first, &["pin", "add", "--no-status", "--private", &cid]).await;
     ctl_prints(first, &["pin", "rm", "--no-status", &cid]).await;
 
     let (new, disk) = replace_with_disk(&cluster).await;
@@ -444,7 +444,8 @@ async fn a_replacement_hides_a_pin_that_became_private_before_its_removal() {
 
     let gateway = cluster.port(0, "ipfs.gateway");
     let status = async || Request::line(&format!("GET /ipfs/{cid}?format=raw")).send(&gateway).await.unwrap().status;
-    eventually("the refusal", || async { progress(status().await) == 404 }).await;
+    eventually("an answer", || async { progress(status().await) != 503 }).await;
+    assert_eq!(status().await, 404);
     assert!(stored::is_on_disk(&disk, 1));
 
     ctl_prints(first, &["pin", "add", "--no-status", "--public", "--replication=1", "--allocations", &new.id(), &cid])
