@@ -229,7 +229,7 @@ pub enum Command {
     Add(Box<Add>),
     /// Point a name to a new version of a website or other content.
     ///
-    /// The name moves only when the version has its minimum of complete copies. Every peer's gateway serves it at
+    /// The name moves only when the version has its minimum of complete copies. Each IPFS gateway serves it at
     /// <name>.localhost, and a public cluster publishes it with IPNS. Only what has changed is sent.
     Publish(Box<Publish>),
     /// List, change and remove names, and go back to an earlier version
@@ -321,7 +321,7 @@ pub enum Command {
     /// Export the pinset of a running peer; for a stopped peer, use `consensus-svc state export`
     #[command(subcommand)]
     State(State),
-    /// Create, list and restore backups of a peer's state
+    /// Back up content and the pinset, and restore them
     #[command(subcommand)]
     Backup(Backup),
     /// Manage the cluster's users. Once there is a user, every request needs credentials

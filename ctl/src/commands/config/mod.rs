@@ -95,8 +95,7 @@ fn load(global: &Global) -> Result<(File, Vec<Error>), Error> {
     let args = args(global);
     if global.config.is_none() && !args.folder()?.join(FILE_NAME).exists() && Path::new(PEER_OF_UP).exists() {
         return Err(Error::invalid(format!(
-            "`ctl up` writes the settings of its peers at each start. Change them with `CLUSTER_…` variables, and \
-             read them with `ctl --config {PEER_OF_UP} config show`"
+            "`ctl up` has given each of its peers settings of their own; choose one, as in `ctl --config {PEER_OF_UP} config show`"
         )));
     }
     File::load_valid_part(&args)
