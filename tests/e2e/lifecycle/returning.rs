@@ -3,8 +3,9 @@
 use pinfold_common::machine::member::Member;
 use pinfold_common::program::service::EXIT_REFUSED;
 use pinfold_common::security::tls::ServiceKind;
+use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};
-use pinfold_tests::cluster::TIMEOUT;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::stored;
 
 use super::{
@@ -179,4 +180,37 @@ async fn a_peer_without_state_founds_no_cluster_beside_the_one_that_it_knows_of(
     wait_for_text(&alone.folder, &["health", "ready"], "ctl init --found").await;
     ctl_prints(&alone.folder, &["init", "--found"]).await;
     wait_until_ready(&alone.folder).await;
+}
+
+/// Returns the ID of a new state backup of the first peer.
+async fn save_pinset(cluster: &TestCluster) -> String {
+    let created = cluster.ctl_prints(0, &["backup", "create"]).await;
+    created.split(" | ").next().unwrap().to_owned()
+}
+
+async fn restore_pinset(cluster: &TestCluster, backup: &str) {
+    let peer = cluster.peer(0);
+    peer.stop().await;
+    ctl_prints(&peer.folder, &["backup", "restore", "--force", backup]).await;
+    peer.resume().await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_becomes_private_hides_the_version_that_a_restore_has_lost() {
+    let cluster = start(1).await;
+    let first = &cluster.peer(0).folder;
+    ctl_prints(first, &["files", "mkdir", "--public", "album/first"]).await;
+    let backup = save_pinset(&cluster).await;
+    let edited = ctl_prints(first, &["files", "mkdir", "album/second"]).await;
+    let lost = edited.split_whitespace().find(|word| word.starts_with("bafy")).unwrap();
+    crate::pinning::settled(&cluster, 0, lost, 1).await;
+    restore_pinset(&cluster, &backup).await;
+    wait_for_text(first, &["approve"], lost).await;
+
+    ctl_prints(first, &["name", "set", "--private", "album"]).await;
+
+    let gateway = cluster.port(0, "ipfs.gateway");
+    let status = async || Request::line(&format!("GET /ipfs/{lost}?format=raw")).send(&gateway).await.unwrap().status;
+    eventually("the refusal", || async { progress(status().await) == 404 }).await;
 }
