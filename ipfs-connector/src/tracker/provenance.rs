@@ -1,5 +1,7 @@
 //! Remembers in the block store which cluster uses it, so that `ctl approve` can tell of the pins of another one.
 
+use super::NEEDS_APPROVAL;
+use super::store::Store;
 use crate::error::Result;
 use crate::node::IpfsNode;
 
@@ -29,6 +31,16 @@ pub async fn forget_change(node: &dyn IpfsNode) -> Result<()> {
         embedded.store().set_mark(CHANGED_MARK, 0).await?;
     }
     Ok(())
+}
+
+/// Whether no unpin waits for approval.
+pub async fn is_nothing_held(store: &Store) -> Result<bool> {
+    for reason in NEEDS_APPROVAL {
+        if store.count_held(reason).await? > 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 pub async fn has_changed(node: &dyn IpfsNode) -> bool {

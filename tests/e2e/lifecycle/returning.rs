@@ -214,3 +214,32 @@ async fn a_name_that_becomes_private_hides_the_version_that_a_restore_has_lost()
     let status = async || Request::line(&format!("GET /ipfs/{lost}?format=raw")).send(&gateway).await.unwrap().status;
     eventually("the refusal", || async { progress(status().await) == 404 }).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_purge_of_one_user_spares_what_a_restore_has_lost_on_a_peer_that_rejoins() {
+    let cluster = start(2).await;
+    let (first, second) = (&cluster.peer(0).folder, &cluster.peer(1).folder);
+    let backup = save_pinset(&cluster).await;
+    let only = upload_to(&cluster, &[1], 1).await;
+    let unwanted = upload_to(&cluster, &[1], 2).await;
+    cluster.peer(1).stop().await;
+    restore_pinset(&cluster, &backup).await;
+    ctl_prints(second, &["rejoin", "--force", &invite(&cluster, &[]).await]).await;
+    cluster.peer(1).resume().await;
+    wait_for_text(first, &["approve"], "2 unpins").await;
+    wait_until_ready(second).await;
+    let cluster = crate::users::with_users(cluster).await;
+    let first = &cluster.peer(0).folder;
+
+    let holder = cluster.peer(0).peer_id.to_string();
+    let pin = ["pin", "add", "--no-status", "--mode=direct", "--replication=1", "--allocations", &holder];
+    for (login, cid) in [("bob:bob-password", &only), ("ann:ann-password", &unwanted)] {
+        ctl_prints(first, &[&["--basic-auth", login][..], &pin, &[cid.as_str()]].concat()).await;
+        ctl_prints(first, &["--basic-auth", login, "pin", "rm", "--no-status", "--purge", cid]).await;
+    }
+
+    let left = || stored::intact(cluster.peer(1), &[1, 2]);
+    eventually("the purge of the administrator", || async { !progress(left()).contains(&2) }).await;
+    assert_eq!(left(), [1]);
+    assert!(ctl_prints(first, &["approve"]).await.contains(&only));
+}
