@@ -16,7 +16,7 @@ use pinfold_proto::ids::CidBytes;
 use tokio::sync::{Notify, watch};
 
 use super::queue::Queue;
-use super::{adoption, listing, update_rows};
+use super::{adoption, listing, provenance, update_rows};
 use crate::error::Result;
 use crate::health::Health;
 use crate::node::IpfsNode;
@@ -112,6 +112,10 @@ impl Check {
     /// Compares the whole table with the node's list of pins.
     pub async fn compare(&self) -> Result<Findings> {
         let since_ms = now_ms();
+        // A held pin may be pinned again during the comparison, so count those first.
+        let may_forget_change = provenance::has_changed(self.node.as_ref()).await
+            && self.is_caught_up()
+            && provenance::is_nothing_held(&self.store).await?;
         let listing = listing::read(self.node.as_ref(), MAX_LISTED).await?;
         let rebuilt_index = self.store.rebuilt_index();
         let mut found = Findings { listed: listing.len(), ..Findings::default() };
@@ -121,6 +125,7 @@ impl Check {
             | TrackerStatus::UnexpectedlyUnpinned.bit();
         let mut after = CidBytes::default();
         let mut known = 0;
+        let mut has_unknown_owner = false;
         loop {
             let items = self.store.page(&after, statuses, PAGE).await?;
             let Some(last) = items.last() else { break };
@@ -131,6 +136,7 @@ impl Check {
             for item in items {
                 let is_listed = listing.covers(&item.cid, item.mode);
                 known += usize::from(is_listed);
+                has_unknown_owner |= item.ownership == Ownership::Adopted;
                 match compare_with_list(&item, is_listed, &recent_ms, rebuilt_index) {
                     Finding::Consistent => {}
                     Finding::Missing => missing.push(item),
@@ -155,8 +161,15 @@ impl Check {
 
         if known < found.listed && adoption::is_needed(&self.store, self.node.as_ref()).await? {
             self.unknown_pins.notify_one();
+        } else if may_forget_change && !has_unknown_owner && self.is_caught_up() {
+            // The store may be unable to write. The next comparison tries again.
+            let _ = provenance::forget_change(self.node.as_ref()).await;
         }
         Ok(found)
+    }
+
+    fn is_caught_up(&self) -> bool {
+        *self.caught_up.borrow()
     }
 
     fn update(&self, item: &Item, outcome: Outcome) -> RowUpdate {

@@ -310,9 +310,6 @@ impl Follower {
         self.store.end_comparison(comparison.cursor, hold).await?;
         if comparison.has_rejoined {
             member::remove(&self.peer_folder, REJOINED_FILE)?;
-            if provenance::is_nothing_held(&self.store).await? {
-                let _ = provenance::forget_change(self.node.as_ref()).await;
-            }
         }
         self.queue.resume(PauseReason::PinsetReplaced).await;
         Ok(())

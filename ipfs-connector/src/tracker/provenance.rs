@@ -23,7 +23,7 @@ pub async fn note_cluster(node: &dyn IpfsNode, cluster_id: &[u8]) -> Result<()> 
     Ok(())
 }
 
-/// Call this when the pins of the disk have been adopted, and none of them is on hold.
+/// Call this when the tracker knows the owners of all pins of the disk, and none of them is on hold.
 pub async fn forget_change(node: &dyn IpfsNode) -> Result<()> {
     if let Some(embedded) = node.embedded()
         && has_changed(node).await

@@ -243,3 +243,27 @@ async fn the_purge_of_one_user_spares_what_a_restore_has_lost_on_a_peer_that_rej
     assert_eq!(left(), [1]);
     assert!(ctl_prints(first, &["approve"]).await.contains(&only));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_disk_of_a_restored_peer_belongs_to_the_restored_cluster() {
+    let cluster = start(1).await;
+    let peer = cluster.peer(0);
+    let cid = upload_to(&cluster, &[0], 1).await;
+    restore_pinset(&cluster, &save_pinset(&cluster).await).await;
+    let later = upload_to(&cluster, &[0], 2).await;
+    let disk = peer.folder.with_file_name("old-disk");
+    let connector = peer.service(ServiceKind::Connector).unwrap();
+    connector.stop().await;
+    copy_folder(&peer.folder.join("ipfs"), &disk);
+    connector.resume().await;
+    for removed in [&cid, &later] {
+        ctl_prints(&peer.folder, &["pin", "rm", "--no-status", removed]).await;
+    }
+
+    let new = Machine::init(&["--join", &invite(&cluster, &[]).await, "--data", disk.to_str().unwrap()]).await;
+    let _running = new.start();
+
+    wait_for_text(&peer.folder, &["approve"], "2 unpins").await;
+    let held = ctl_prints(&peer.folder, &["approve"]).await;
+    assert!(!held.contains("belong to another cluster"), "{held}");
+}
