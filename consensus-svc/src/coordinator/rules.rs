@@ -201,6 +201,9 @@ pub fn pin(
     check_size(&requests, &own)?;
 
     let copies = own.needs.copies;
+    let becomes_private = own.is_private()
+        && request.upload.is_none()
+        && earlier.as_ref().is_some_and(|earlier| !earlier.is_private() && earlier.needs.copies == copies);
     let object =
         request.object.as_ref().map(|object| object.saved.clone().unwrap_or_else(|| new_object(request, &own)));
     if let Some(object) = &object {
@@ -230,6 +233,10 @@ pub fn pin(
     choose_peers(&mut draft, request, &requests, context.peers);
     if requests.0.len() > 1 {
         draft.be_content_with(copies, context.peers);
+    }
+    // A lack of peers must not keep content public.
+    if becomes_private {
+        draft.allow_too_few_peers(&[], context.peers);
     }
     Ok(draft)
 }

@@ -267,3 +267,19 @@ async fn the_disk_of_a_restored_peer_belongs_to_the_restored_cluster() {
     let held = ctl_prints(&peer.folder, &["approve"]).await;
     assert!(!held.contains("belong to another cluster"), "{held}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_can_become_private_while_it_lacks_peers() {
+    let cluster = start(2).await;
+    let first = &cluster.peer(0).folder;
+    let local = tempfile::tempdir().unwrap();
+    std::fs::write(local.path().join("photo"), "photo").unwrap();
+    ctl_prints(first, &["publish", "--replication=2", "album", local.path().to_str().unwrap()]).await;
+    let backup = save_pinset(&cluster).await;
+    cluster.peer(1).stop().await;
+    restore_pinset(&cluster, &backup).await;
+
+    let output = ctl_prints(first, &["name", "set", "--private", "album"]).await;
+
+    assert!(output.contains("It is private"), "{output}");
+}
