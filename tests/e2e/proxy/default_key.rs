@@ -217,3 +217,19 @@ async fn an_edit_of_a_missing_path_does_not_make_a_listed_default_key_private() 
     let name = cluster.rest(0).get("/names/self").await.json();
     assert_ne!(name["private"], true, "{name}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_default_key_that_an_edit_has_made_private_stays_private() {
+    let cluster = start(Vec::new()).await;
+    let rpc = Rpc(&cluster, ANN);
+    rpc.default_key().await;
+
+    let absent = "QmQM4PdHpaetHhQW1GVBcEgxC7fi9dK8wZaisDVz5x8W3F";
+    let (_, _, said) = cluster.run_ctl(0, &["files", "cp", absent, "self/absent"]).await;
+    assert!(said.contains("cannot be fetched"), "{said}");
+    let before = cluster.rest(0).get("/names/self").await.json();
+
+    rpc.ok("name/publish?arg=bafkqaaa").await;
+    let after = cluster.rest(0).get("/names/self").await.json();
+    assert_eq!(after["private"], before["private"], "{after}");
+}

@@ -15,8 +15,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use ipfs_unixfs::content::{BlockSource, ReadError};
-use ipfs_unixfs::edit::{self, Change, EditError};
-use ipfs_unixfs::{Block, Verified};
+use ipfs_unixfs::edit::{self, Change, EditError, Editor};
+use ipfs_unixfs::{Block, Profile, Verified};
 use pinfold_common::model::names;
 use pinfold_common::model::pin::Privacy;
 use pinfold_common::{Cid, Code, Error, Result};
@@ -132,6 +132,9 @@ impl Operations {
     async fn run_edit(&self, user: &User, mut edit: Edit, abandoned: &CancellationToken) -> Result<Name, EditError> {
         // Listing the keys has not decided the privacy of the default key, so its first edit treats the name as new.
         let is_new = edit.creates_name || (!edit.changes.is_empty() && self.is_only_listed(user, &edit.name).await?);
+        if is_new && !edit.creates_name {
+            self.check_first_changes(&edit.changes).await?;
+        }
         let shape = if is_new { self.create_folder_name(user, &edit).await? } else { None };
         if edit.changes.is_empty() && shape.is_none() {
             return Ok(self.rehearse_edit(user, &edit.name).await?);
@@ -152,6 +155,16 @@ impl Operations {
         Ok(label.starts_with(names::key::DEFAULT) && self.rehearse_edit(user, label).await?.is_only_listed)
     }
 
+    /// Fails if the paths of these changes do not fit an empty folder. Such an edit must not decide the privacy of a name.
+    async fn check_first_changes(&self, changes: &[Change]) -> Result<(), EditError> {
+        let mut editor = Editor::new(self.stored_blocks(), Profile::V1Of2025.format(), None).await?;
+        match editor.apply(changes).await {
+            // The peers may not have the linked content yet.
+            Ok(_) | Err(EditError::Read(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the options of a name that has been created.
     async fn create_folder_name(&self, user: &User, edit: &Edit) -> Result<Option<Shape>> {
         // Nothing is created in a cluster that cannot edit it.
@@ -164,8 +177,6 @@ impl Operations {
             name: edit.name.clone(),
             existence: existence.into(),
             private: Some(!(edit.creates_name && edit.is_public)),
-            // An edit that fails must not decide the privacy of a listed key.
-            is_for_listing: !edit.creates_name,
             ..ConfigureName::default()
         };
         match self.configure_name(user, request).await {
