@@ -251,3 +251,31 @@ async fn the_file_of_an_ended_private_upload_needs_consent() {
     eventually("the upload has ended", async || !has_keepers(&cluster, &secret).await).await;
     assert_refused(&cluster, &[&file], &secret).await;
 }
+
+/// It copies many folders, because the outcome depended on a race.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edit_does_not_take_the_folder_that_it_fetches_for_private_content() {
+    let (outside, local) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let mut blocks = HashMap::new();
+    let mut folders = Vec::new();
+    for number in 0..12 {
+        let file = write(local.path(), &format!("{number}/page"), format!("page {number}"));
+        let folder = add(&outside, &["--wait", "-r", local.path().join(number.to_string()).to_str().unwrap()]).await;
+        for cid in [&folder, &add(&outside, &["--only-hash", &file]).await] {
+            let request = Request::line(&format!("GET /ipfs/{cid}?format=raw"));
+            let reply = request.send(&outside.port(0, "ipfs.gateway")).await.unwrap();
+            blocks.insert(*cid.parse::<cid::Cid>().unwrap().hash(), reply.body.to_vec());
+        }
+        folders.push(folder);
+    }
+    drop(outside);
+
+    let block = move |cid: &str| blocks.get(cid.parse::<cid::Cid>().ok()?.hash()).cloned();
+    let gateways = vec![router::serve("application/vnd.ipld.raw", block).await];
+    let cluster = TestCluster::start_with(1, Ipfs::Embedded { gateways }, Vec::new()).await;
+    cluster.ctl_prints(0, &["files", "mkdir", "notes"]).await;
+    cluster.ctl_prints(0, &["files", "mkdir", "--public", "site"]).await;
+    for (folder, name) in folders.iter().zip(["notes", "site"].into_iter().cycle()) {
+        cluster.ctl_prints(0, &["files", "cp", folder, &format!("{name}/{folder}")]).await;
+    }
+}

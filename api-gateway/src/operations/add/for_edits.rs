@@ -155,16 +155,26 @@ impl Destinations {
 
         let lacking: Vec<PeerId> =
             held.receivers.iter().map(|one| one.peer).filter(|peer| !complete.contains(peer)).collect();
-        let mut sink = self.open(&lacking, lacking.len(), terms);
-        let mut traversal = Traversal::new(source, cid);
-        let mut visited = Visited::default();
-        while let Some((edge, block)) = traversal.next().await? {
-            traversal.descend(&edge, &block, |child| visited.add_cid(child, 0))?;
-            if !is_identity(block.cid()) {
-                sink.put(Block { cid: *block.cid(), data: block.into_data() }).await?;
+        let copying = async {
+            let mut sink = self.open(&lacking, lacking.len(), terms);
+            let mut traversal = Traversal::new(source, cid);
+            let mut visited = Visited::default();
+            while let Some((edge, block)) = traversal.next().await? {
+                traversal.descend(&edge, &block, |child| visited.add_cid(child, 0))?;
+                if !is_identity(block.cid()) {
+                    sink.put(Block { cid: *block.cid(), data: block.into_data() }).await?;
+                }
             }
-        }
-        let mut copied = self.finish(sink, &roots).await?;
+            self.finish(sink, &roots).await
+        };
+        let mut copied = match copying.await {
+            Ok(copied) => copied,
+            Err(error) => {
+                // The hold is private, so no peer asks the IPFS network for the content until it has ended.
+                held.release().await;
+                return Err(error);
+            }
+        };
         held.bytes = held.bytes.max(copied.bytes);
         held.receivers.append(&mut copied.receivers);
         Ok(held)
@@ -225,6 +235,12 @@ impl Held {
 
     /// Lets the peers hold the root for its time.
     pub fn keep(mut self) {
+        self.receivers.clear();
+    }
+
+    /// Ends the holds and waits for that, which dropping does not.
+    async fn release(mut self) {
+        refuse(self.target.as_ref(), &self.receivers, &[], 0).await;
         self.receivers.clear();
     }
 }
