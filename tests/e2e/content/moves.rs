@@ -163,3 +163,15 @@ async fn an_updated_pin_stays_until_the_new_version_has_arrived() {
     let is_replaced = || async { cluster.rest(0).allocations().await.into_keys().eq([new.clone()]).then_some(()) };
     eventually("only the new pin", is_replaced).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_for_a_move_ends_only_when_the_new_holder_has_the_content() {
+    let cluster = TestCluster::start_with(2, EMBEDDED, without_retries()).await;
+    cluster.wait_for_metric(FREESPACE).await;
+    let cid = upload(&cluster, 0, &only_on(&cluster, 0), &[1, 2, 3]).await;
+    settled(&cluster, 0, &cid, 1).await;
+
+    let other = cluster.peer(1).peer_id.to_string();
+    let printed = cluster.ctl_prints(0, &["pin", "move", "--wait", &cid, "--to", &other]).await;
+    assert!(printed.lines().any(|line| line.contains("peer1") && line.contains(": PINNED")), "{printed}");
+}

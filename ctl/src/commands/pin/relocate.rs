@@ -31,6 +31,7 @@ pub async fn run(client: &Client, encoding: Encoding, arguments: PinMove) -> Out
     let cid = arguments.cid.to_change(client).await?.cid.to_bytes();
     let pin = client.repin().r#move(types::MoveCall { cid, peers }).await?.into_inner();
     let item = api::PinnedItem { index: pin.revision, pin: Some(pin), ..api::PinnedItem::default() };
-    let target = |pin: &Pin| Target::Pinned { minimum: i32::try_from(pin.allocations.len()).unwrap_or(i32::MAX) };
+    // The old holders keep their copies during the move, so they would satisfy a minimum at once.
+    let target = |_: &Pin| Target::Pinned { minimum: -1 };
     print_result(client, encoding, item, &arguments.result, PinSource::State, target).await
 }
