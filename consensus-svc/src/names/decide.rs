@@ -89,13 +89,10 @@ pub fn decide(change: &Change, context: &Context) -> Result<Name> {
     Ok(name)
 }
 
-/// Listing the keys decides nothing but their IDs, so the name gets its privacy when it is first used.
+/// Listing the keys must not make a name public, so the default applies again when the name is first used.
 fn take_listed_key(name: &mut Name, change: &Change, context: &Context) {
     name.is_only_listed = false;
-    if !matches!(change, Change::CommitEdit(_)) {
-        let stays_private = name.private && name.owner != name_of(context.requester);
-        name.private = stays_private || (context.default_privacy.is_private() && !is_for_everybody(change));
-    }
+    name.private |= context.default_privacy.is_private() && !is_for_everybody(change);
 }
 
 pub fn removes_versions(change: &Change) -> bool {

@@ -408,3 +408,13 @@ fn only_a_listed_default_key_gives_way_to_a_backup() {
         assert_eq!((restored.id, restored.revision), (if gives_way { saved.id } else { existing.id }, 1));
     }
 }
+
+#[test]
+fn a_listed_default_key_that_is_shown_as_private_stays_so() {
+    let mut world = World::default();
+    let listing = ConfigureName { name: "self".to_owned(), is_for_listing: true, ..ConfigureName::default() };
+    let listed = world.change(Change::Configure(listing)).unwrap();
+    world.store(Name { private: true, ..listed });
+    let publish = PublishName { name: "self".to_owned(), cid: cid(1), ..PublishName::default() };
+    assert!(world.change(Change::Publish(publish)).unwrap().private);
+}
