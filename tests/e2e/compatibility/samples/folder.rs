@@ -61,7 +61,7 @@ fn replace_in_used_folders(cluster: &Path, from: &str, to: &str) {
     }
 }
 
-/// Returns the folder of a stopped cluster as an archive. Panics if a file contains the secret or the folder's path.
+/// Returns the folder of a stopped cluster as an archive. Panics if a file contains the secret or a key.
 pub fn pack(cluster: &Path) -> Vec<u8> {
     let secret = settings(cluster, 0)["cluster"]["secret"].as_str().unwrap().to_owned();
     change_settings(cluster, |tree| tree["cluster"]["secret"] = json!(""));
@@ -77,7 +77,7 @@ pub fn pack(cluster: &Path) -> Vec<u8> {
             left.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
         } else {
             let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
-            for private in [&secret, cluster.to_str().unwrap(), "PRIVATE KEY", "\"private_key\""] {
+            for private in [secret.as_str(), "PRIVATE KEY", "\"private_key\""] {
                 assert!(!text.contains(private), "{} contains {private}", path.display());
             }
         }

@@ -10,9 +10,11 @@ use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use pinfold_common::config::tree::find;
 use pinfold_common::program::optional_port::{IPFS_GATEWAY, IPFS_PROXY};
-use pinfold_test_support::wait::eventually;
+use pinfold_test_http::Request;
+use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -45,11 +47,29 @@ struct Contents {
     large: Option<String>,
     /// The CID of [`UNPINNED_TEXT`], if the release can keep uploads without a pin.
     unpinned: Option<String>,
+    /// The paths among `files` that are private. A release that has them also has mutable files.
+    #[serde(default)]
+    private: Vec<String>,
 }
 
 impl Contents {
     fn all_files(&self) -> Vec<(String, String)> {
         self.files.clone().into_iter().chain(self.large.clone().map(|path| (path, large_text()))).collect()
+    }
+
+    /// Checks what strangers get at an IPFS gateway, and the mutable files at an IPFS proxy.
+    async fn assert_keeps_privacy_and_tree(&self, gateway: &str, proxy: &str) {
+        if self.private.is_empty() {
+            return;
+        }
+        for path in self.files.keys() {
+            let expected = if self.private.contains(path) { 404 } else { 200 };
+            let read = Request::line(&format!("GET {path}"));
+            eventually(path, || async { progress(read.send(gateway).await.unwrap().status) == expected }).await;
+        }
+        let login = format!("Basic {}", BASE64_STANDARD.encode(format!("{USER}:{}", password())));
+        let read = Request::line("POST /api/v0/files/read?arg=/note").header("authorization", &login);
+        assert_eq!(read.send(proxy).await.unwrap().text(), "mutable");
     }
 }
 
@@ -158,6 +178,8 @@ async fn the_cluster_of_every_release_starts_with_all_its_data() {
             assert_eq!(cluster.ctl(&["cat", path]).await, *text, "{path}");
             cluster.ctl(&["pin", "verify", path.split('/').nth(2).unwrap()]).await;
         }
+        let [gateway, proxy] = [ports(0).ipfs_gateway, ports(0).ipfs_proxy].map(|port| format!("127.0.0.1:{port}"));
+        sample.contents.assert_keeps_privacy_and_tree(&gateway, &proxy).await;
         cluster.ctl(&["add", "--wait", stored(&version).join(EXPORT).to_str().unwrap()]).await;
         cluster.stop().await;
     }
@@ -225,5 +247,7 @@ async fn the_backup_with_content_of_every_release_is_restored() {
             assert_keeps(&json!(documents(&ctl(&["--enc", "json", noun, "ls"]).await)), &json!(expected), noun);
         }
         sample.assert_has_cids(&ctl(&["state", "export", "--consistent"]).await);
+        let [gateway, proxy] = ["ipfs.gateway", "api.ipfsproxy"].map(|section| cluster.port(0, section));
+        sample.contents.assert_keeps_privacy_and_tree(&gateway, &proxy).await;
     }
 }

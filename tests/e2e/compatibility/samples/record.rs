@@ -6,7 +6,7 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use libp2p_identity::Keypair;
-use pinfold_test_http::{Client, Part, Request};
+use pinfold_test_http::{Client, Part, Reply, Request};
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::content;
 use serde_json::{Value, json};
@@ -22,7 +22,8 @@ async fn record_samples() {
     let release = Release::to_record();
     let archive = release.new_file(CLUSTER).await;
     let _ports = reserve_ports().await;
-    let folder = tempfile::tempdir().unwrap();
+    // The index of a block store has the paths of its disks, so these must say nothing about this machine.
+    let folder = tempfile::Builder::new().prefix("pinfold-sample").rand_bytes(0).tempdir_in("/tmp").unwrap();
     folder::write_identities(folder.path());
     let mut cluster = LocalCluster::start(&release, folder.path(), PEERS).await;
     eventually("the metrics of all peers", || async {
@@ -37,6 +38,7 @@ async fn record_samples() {
     let has = async |command: &str| release.output("ctl", &[command, "--help"], "").await.status.success();
     let mut large = None;
     let mut unpinned = None;
+    let mut private = Vec::new();
     if has("user").await {
         add_users_and_their_pins(&mut cluster).await;
         if has("publish").await {
@@ -45,6 +47,11 @@ async fn record_samples() {
             if has("diff").await {
                 add_tenants(&cluster).await;
                 add_site(&cluster, &folder.path().join("docs")).await;
+            }
+            if has("files").await {
+                let added = add_private_content(&cluster, &folder.path().join("private")).await;
+                private.extend(added.keys().cloned());
+                files.extend(added);
             }
             if has("uploads").await {
                 files.extend([upload_with_link().await]);
@@ -70,7 +77,7 @@ async fn record_samples() {
     }
     cluster.stop().await;
 
-    let contents = serde_json::to_string_pretty(&Contents { files, lists, large, unpinned }).unwrap();
+    let contents = serde_json::to_string_pretty(&Contents { files, lists, large, unpinned, private }).unwrap();
     fs::write(&archive, folder::pack(folder.path())).unwrap();
     fs::write(archive.with_file_name(EXPORT), export).unwrap();
     fs::write(archive.with_file_name(CONTENTS), contents + "\n").unwrap();
@@ -138,12 +145,41 @@ async fn add_tenants(cluster: &LocalCluster) {
     cluster.ctl(&["user", "set", "eve", "--suspend"]).await;
 }
 
-/// Sends a request of the administrator, which must succeed.
+/// Creates a private pin, a private name that edits have filled, and mutable files. Returns the text of each private file
+/// by its IPFS path.
+async fn add_private_content(cluster: &LocalCluster, local: &Path) -> BTreeMap<String, String> {
+    fs::create_dir(local).unwrap();
+    let file = |name: &str| {
+        fs::write(local.join(name), format!("private {name}")).unwrap();
+        local.join(name).to_str().unwrap().to_owned()
+    };
+    let pinned = cluster.ctl(&["add", "--quieter", "--private", &file("pin")]).await;
+
+    import_key(cluster, "album", 2).await;
+    cluster.ctl(&["name", "set", "album", "--private"]).await;
+    cluster.ctl(&["files", "put", &file("photo"), "album/new/"]).await;
+    let moved = cluster.ctl(&["--enc", "json", "files", "mv", "album/new", "album/sorted"]).await;
+    let album = documents(&moved)[0]["cid"].as_str().unwrap().to_owned();
+
+    let write =
+        Request::line("POST /api/v0/files/write?arg=/note&create=true").multipart(&[Part::file("f", b"mutable")]);
+    send_for_reply(ports(0).ipfs_proxy, write).await;
+    BTreeMap::from([
+        (format!("/ipfs/{}", pinned.trim()), "private pin".to_owned()),
+        (format!("/ipfs/{album}/sorted/photo"), "private photo".to_owned()),
+    ])
+}
+
 async fn send(port: u16, request: Request) -> Value {
+    send_for_reply(port, request).await.json()
+}
+
+/// Sends a request of the administrator, which must succeed.
+async fn send_for_reply(port: u16, request: Request) -> Reply {
     let login = format!("Basic {}", BASE64_STANDARD.encode(format!("{USER}:{}", password())));
     let reply = request.header("authorization", &login).send(&format!("127.0.0.1:{port}")).await.unwrap();
     assert_eq!(reply.status, 200, "{}", reply.text());
-    reply.json()
+    reply
 }
 
 /// Uses up an upload link. Returns the IPFS path and the text of its file.
