@@ -7,6 +7,7 @@ mod edits;
 mod effects;
 mod expectations;
 mod files;
+mod folders;
 mod generator;
 mod model;
 mod observation;
