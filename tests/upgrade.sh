@@ -3,7 +3,7 @@
 # other. The arguments are Cargo, and the command that runs the tests.
 #
 # tests/previous-release names the previous release, and PREVIOUS=<commit> replaces it. This script builds it in
-# target/previous, which takes as long as the first build of this tree. The test needs 0.3.0 or later.
+# target/previous, which takes as long as the first build of this tree. The test needs 0.5.0 or later.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cargo=${1:?run make test-upgrade}
@@ -28,7 +28,7 @@ fi
   # Save disk space: these programs are built only once, and nobody debugs them.
   export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none
   CARGO_TARGET_DIR=$folder/target "$cargo" build --locked --bins \
-    -p ctl -p consensus-svc -p monitor-svc -p ipfs-connector -p api-gateway
+    -p ctl -p consensus-svc -p monitor-svc -p ipfs-connector -p api-gateway -p pin-folder
 )
 export PINFOLD_PREVIOUS=$folder/target/debug PINFOLD_PREVIOUS_SOURCE=$folder/source
 "${@:2}"

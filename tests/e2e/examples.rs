@@ -53,21 +53,30 @@ async fn the_example_clients_add_pin_and_follow_a_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_in_rust_ends_when_two_peers_have_the_folder() {
+    let program = TestCluster::ctl().with_file_name("pin-folder");
     let cluster = TestCluster::start(2).await;
+    run_in_rust(&program, &cluster, "").await;
+
+    let variables = [("PINFOLD_HOST", cluster.peer(0).api.as_str()), ("PINFOLD_TOKEN", "")];
+    let (is_done, output) = shell(&root(), &format!("{} no-such-album", program.display()), variables).await;
+    assert!(!is_done && output.contains("no-such-album") && !output.contains('{'), "{output}");
+}
+
+/// Runs a build of the example in Rust. `token` is empty if the cluster has no users.
+pub async fn run_in_rust(program: &Path, cluster: &TestCluster, token: &str) {
     let folder = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(folder.path().join("album/day")).unwrap();
     std::fs::write(folder.path().join("album/day/note.txt"), "kept twice").unwrap();
 
-    let line = format!("{} album", TestCluster::ctl().with_file_name("pin-folder").display());
-    let variables = [("PINFOLD_HOST", cluster.peer(0).api.as_str()), ("PINFOLD_TOKEN", "")];
-    let (is_done, output) = shell(folder.path(), &line, variables).await;
+    let variables = [("PINFOLD_HOST", cluster.peer(0).api.as_str()), ("PINFOLD_TOKEN", token)];
+    let (is_done, output) = shell(folder.path(), &format!("{} album", program.display()), variables).await;
     assert!(is_done, "{output}");
     let root = output.lines().find_map(|line| line.strip_prefix("added ")).expect("the CID");
-    assert_eq!(cluster.ctl_prints(0, &["status", root]).await.matches("PINNED").count(), 2);
-    assert_eq!(cluster.ctl_prints(1, &["cat", &format!("{root}/day/note.txt")]).await, "kept twice");
-
-    let (is_done, output) = shell(folder.path(), &format!("{line}-missing"), variables).await;
-    assert!(!is_done && output.contains("album-missing") && !output.contains('{'), "{output}");
+    let ctl = async |arguments: &str| {
+        shell(folder.path(), &format!("{} {arguments}", TestCluster::ctl().display()), variables).await.1
+    };
+    assert_eq!(ctl(&format!("status {root}")).await.matches("PINNED").count(), 2);
+    assert_eq!(ctl(&format!("cat {root}/day/note.txt")).await, "kept twice");
 }
 
 /// Runs the examples of the source tree in `source`. `token` is empty if the cluster has no users.

@@ -20,7 +20,7 @@ pub struct Customers {
     shared: String,
     /// What the previous release has shown Eve as the name of the shared pin. She has not given it a name.
     name_for_eve: Value,
-    removed: String,
+    pub removed: String,
     history: Value,
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use pinfold_common::formats::json::AddedJson;
-use pinfold_test_support::wait::eventually;
+use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::content;
 use pinfold_tests::rest::Rest;
@@ -109,6 +109,6 @@ impl Load {
 
     pub async fn more_pins(&self) {
         let enough = self.pins.load(Ordering::Relaxed) + PINS_PER_STEP;
-        eventually("more pins", || async { (self.pins.load(Ordering::Relaxed) >= enough).then_some(()) }).await;
+        eventually("more pins", || async { progress(self.pins.load(Ordering::Relaxed)) >= enough }).await;
     }
 }

@@ -1,6 +1,7 @@
 //! Upgrades a running cluster from the previous release to the current source code. `make test-upgrade` builds both
 //! versions and runs these tests.
 
+mod applications;
 mod backups;
 mod customers;
 mod load;
@@ -33,6 +34,7 @@ use pinfold_tests::swarm::{Entrance, Swarm};
 use pinfold_tests::wan::{self, Host, Line, Wan};
 use serde_json::{Value, json};
 
+use self::applications::Applications;
 use self::customers::Customers;
 use self::load::{Done, Load};
 use self::mirror::Mirror;
@@ -67,6 +69,7 @@ fn initialise(folder: &Path, ctl: &Path, wan: &Wan, swarm: &Entrance) {
     for (index, (network, host)) in NETWORKS.into_iter().zip(&wan.hosts).enumerate() {
         let mut settings = hosted::settings(host, &Ports::free().expect("free ports"));
         settings.extend([
+            ("api.ipfsproxy.keep_unpinned", json!(true)),
             ("cluster.peername", json!(format!("peer{index}"))),
             ("cluster.monitor_ping_interval", json!("2s")),
             ("cluster.replication_factor_min", json!(2)),
@@ -111,17 +114,28 @@ struct Outside {
     /// The addresses that the IPFS node of each peer announces.
     addresses: Vec<Value>,
     settings: Vec<String>,
+    /// The CIDs that strangers get from the IPFS gateway of each peer.
+    served: Vec<BTreeSet<String>>,
 }
 
-async fn outside(cluster: &TestCluster, wan: &Wan, token: &str) -> Outside {
+async fn outside(cluster: &TestCluster, wan: &Wan, token: &str, cids: &[String]) -> Outside {
     let mut addresses = Vec::new();
-    for at in 0..cluster.len() {
+    let mut served = vec![BTreeSet::new(); cluster.len()];
+    for (at, served) in served.iter_mut().enumerate() {
+        let gateway = Rest::new(&cluster.port(at, "ipfs.gateway"));
+        for cid in cids {
+            if gateway.get(&format!("/ipfs/{cid}?format=raw")).await.status == 200 {
+                served.insert(cid.clone());
+            }
+        }
+        assert!(!served.is_empty() && served.len() < cids.len(), "only the pinned ones of {cids:?}: {served:?}");
         addresses.push(cluster.rest(at).with_token(token).get("/id").await.json()["ipfs"]["addresses"].clone());
     }
     let settings = cluster.cluster.peers.iter().map(|peer| std::fs::read_to_string(peer.folder.join("service.json")));
     Outside {
         ports: wan.hosts.iter().map(|host| open_ports(host)).collect(),
         addresses,
+        served,
         settings: settings.map(Result::unwrap).collect(),
     }
 }
@@ -234,6 +248,7 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
     let token = old.run(&["token", "create", "--role", "pin", "--name", "load", "--expires-in", "30d"]).await;
     let customers = Customers::create(&old).await;
     let tenants = Tenants::create(&old).await;
+    let applications = Applications::create(&cluster, &old, &token).await;
 
     let uploads = tempfile::tempdir().unwrap();
     let mut shared = vec![customers::add(&old, uploads.path(), "public 1", "before the upgrade").await];
@@ -249,7 +264,9 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
     tenants.interrupt_upload(&old).await;
     let users = old.run(&["user", "ls"]).await;
     let list = old.json(&["name", "history", "archive"]).await["cid"].clone();
-    let before = outside(&cluster, &wan, &token).await;
+    let mut known: Vec<String> = cluster.rest(0).with_token(&token).allocations().await.into_keys().collect();
+    known.extend([stock.removed.clone(), customers.removed.clone()]);
+    let before = outside(&cluster, &wan, &token, &known).await;
 
     // Upgrade the peers, and then the mirror.
     wan.set_lines(LINE);
@@ -267,7 +284,9 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
     mirror.keeps(&shared).await;
 
     // Everything is still there, and the old clients work.
-    assert_eq!(outside(&cluster, &wan, &token).await, before);
+    assert_eq!(outside(&cluster, &wan, &token, &known).await, before);
+    applications.assert_are_kept(&cluster, &new).await;
+    applications.use_links(&cluster).await;
     assert_eq!(old.run(&["user", "ls"]).await, users);
     customers.assert_is_whole(&cluster, &old).await;
     customers.continue_work(&cluster, &old).await;
@@ -277,6 +296,7 @@ async fn a_cluster_is_upgraded_peer_by_peer_without_a_failed_request() {
     assert_survives_each_zone(&new).await;
     let source = PathBuf::from(std::env::var_os(PREVIOUS_SOURCE).expect(PREVIOUS_SOURCE));
     examples::run_all(&source, &cluster, &token).await;
+    examples::run_in_rust(&old.ctl.with_file_name("pin-folder"), &cluster, &token).await;
 
     // The old backups restore, also after a new one has been added to their target.
     assert!(backups::export(&cluster, &pinset_backup).await.contains(&stock.root));

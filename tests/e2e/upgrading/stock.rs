@@ -16,6 +16,8 @@ const REMOVED: [u64; 2] = [1, 2];
 pub struct Stock {
     /// The CID of the folder with all files.
     pub root: String,
+    /// The CID of a file whose pin has been removed.
+    pub removed: String,
     folder: tempfile::TempDir,
 }
 
@@ -41,7 +43,7 @@ impl Stock {
         std::fs::write(&removed, stored::file(&REMOVED)).unwrap();
         let cid = operator.run(&[&add[..], &stored::PIECE_ARGUMENTS, &[removed.to_str().unwrap()]].concat()).await;
         operator.run(&["pin", "rm", "--wait", &cid]).await;
-        Stock { root, folder }
+        Stock { root, removed: cid, folder }
     }
 
     pub async fn assert_is_whole(&self, cluster: &TestCluster, operator: &Operator) {
