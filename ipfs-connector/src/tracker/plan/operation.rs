@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
-use pinfold_common::model::names::payer;
 use pinfold_common::model::pin::PinMode;
+use pinfold_common::model::requests::Requests;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{self, Reason};
@@ -98,9 +98,10 @@ fn drops_held_owner(item: &Item, new_pin: &[u8]) -> bool {
     if item.hold != Some(HoldReason::Guarded) || item.ownership != Ownership::Claimed {
         return false;
     }
-    let owners = |pin: &[u8]| types::Pin::decode(pin).map(|pin| pin.owners).unwrap_or_default();
-    let staying = owners(new_pin);
-    owners(&item.pin).iter().any(|owner| !staying.iter().any(|other| payer(other) == payer(owner)))
+    // `Pin::owners` lists neither pin objects nor the only request of a pin from before the first user.
+    let requests = |pin: &[u8]| Requests::without_labels(&types::Pin::decode(pin).unwrap_or_default()).0;
+    let staying = requests(new_pin);
+    requests(&item.pin).iter().any(|held| !staying.iter().any(|other| other.owner.payer() == held.owner.payer()))
 }
 
 /// Applies the removal of a CID from the pinset. `index` is the log index of the removal. If the returned item

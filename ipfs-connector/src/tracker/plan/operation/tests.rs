@@ -345,6 +345,20 @@ fn only_its_owner_takes_over_a_pin_that_waits_for_approval() {
 }
 
 #[test]
+fn no_user_takes_over_a_held_pin_that_lists_no_owner() {
+    for objects in [0, 1] {
+        let unlisted = PinsetEntry::of(&types::Pin { objects, ..pin(1, &[OWN], &[]) }, &OWN.into());
+        let lost = apply_removal(&Item { pin: unlisted.pin, ..pinned() }, 2, &rules());
+        let held = Item { hold: Some(HoldReason::Guarded), next_try_ms: None, ..lost };
+
+        let of_eve = types::Pin { owners: vec!["eve".to_owned()], ..pin(3, &[OWN], &[]) };
+        let queued = apply_entry(Some(&held), PinsetEntry::of(&of_eve, &OWN.into()), &rules()).unwrap();
+        let again = apply_outcome(&queued, Outcome::Pinned, &rules(), 0.5);
+        assert_eq!(apply_removal(&again, 4, &rules()).hold, Some(HoldReason::Adopted), "{objects}");
+    }
+}
+
+#[test]
 fn a_guarded_unpin_keeps_its_reason_when_the_cid_is_pinned_elsewhere() {
     let lost = apply_removal(&pinned(), 2, &rules());
     let held = Item { hold: Some(HoldReason::Guarded), next_try_ms: None, error: "on hold".to_owned(), ..lost };
