@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use ipfs_blockstore::store::PinRow;
 use ipfs_node::{EmbeddedNode, Reader, Seal};
 use pinfold_common::idle::doze;
 use pinfold_common::ids::{Cid, cid_from_bytes};
 use pinfold_common::machine::member::REJOINED_FILE;
 use pinfold_common::model::names::{NamesView, holding_name};
 use pinfold_common::model::peerset::PeersHandle;
-use pinfold_common::model::pin::Exposure;
+use pinfold_common::model::pin::{Exposure, PinMode};
 use pinfold_common::model::privacy::has_private_request;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::{Code, Error};
@@ -162,8 +163,19 @@ impl PrivacyFollower {
             after = last.id;
             let is_idle = |due: &&DueExposure| !self.tracker.queue.running().contains(&due.cid);
             let finished: Vec<i64> = page.iter().filter(is_idle).map(|due| due.id).collect();
-            let changes = page.iter().filter_map(|due| Some((cid_from_bytes(&due.cid).ok()?, due.exposure)));
-            apply(node, changes.collect()).await?;
+            let items = self.tracker.store.get(&Vec::from_iter(page.iter().map(|due| due.cid.clone()))).await?;
+            let mut changes = Vec::new();
+            for due in &page {
+                let Ok(cid) = cid_from_bytes(&due.cid) else { continue };
+                let mut exposure = due.exposure;
+                if items.get(&due.cid).is_some_and(Item::has_direct_pin)
+                    && let Some(pin) = node.store().pin(&cid).await?
+                {
+                    exposure = for_direct_pin(exposure, &pin);
+                }
+                changes.push((cid, exposure));
+            }
+            apply(node, changes).await?;
             drop(turn);
             is_done &= finished.len() == page.len();
             is_done &= finished.is_empty() || self.tracker.store.forget_exposures(finished).await.is_ok();
@@ -301,7 +313,9 @@ impl PrivacyFollower {
             let mut changes = Vec::new();
             for pin in pins {
                 has_private |= pin.exposure != Exposure::All;
-                let exposure = items.get(&pin.cid.into()).filter(|item| !item.pin.is_empty()).map(Item::exposure);
+                let exposure = items.get(&pin.cid.into()).filter(|item| !item.pin.is_empty()).map(|item| {
+                    if item.has_direct_pin() { for_direct_pin(item.exposure(), &pin) } else { item.exposure() }
+                });
                 // The row of a removed pin may be older than the reason to hide it.
                 let stays_hidden =
                     pin.exposure == Exposure::Nothing && items.get(&pin.cid.into()).is_some_and(Item::is_held_removal);
@@ -334,6 +348,15 @@ impl PrivacyFollower {
             sleep(WAIT_PAUSE).await;
         }
     }
+}
+
+/// A direct pin makes only its root public, even if the node still has a recursive pin, such as one that waits for approval.
+fn for_direct_pin(exposure: Exposure, on_node: &PinRow) -> Exposure {
+    let is_recursive = [on_node.pinned, on_node.pinning].contains(&Some(PinMode::Recursive));
+    if exposure == Exposure::All && is_recursive && on_node.exposure != Exposure::All {
+        return Exposure::Root;
+    }
+    exposure
 }
 
 /// The pins on an adopted disk have no known owner.

@@ -216,6 +216,35 @@ async fn a_name_that_becomes_private_hides_the_version_that_a_restore_has_lost()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_direct_pin_shows_only_the_root_of_a_private_pin_that_a_restore_has_lost() {
+    let cluster = start(1).await;
+    let first = &cluster.peer(0).folder;
+    let backup = save_pinset(&cluster).await;
+    let local = tempfile::tempdir().unwrap();
+    let path = local.path().join("file");
+    let content = stored::file(&[1, 2]);
+    std::fs::write(&path, &content).unwrap();
+    let add = ["add", "-Q", "--wait", "--private", path.to_str().unwrap()];
+    let added = ctl_prints(first, &[&add[..], &stored::PIECE_ARGUMENTS[..]].concat()).await;
+    let lost = added.split_whitespace().find(|word| word.starts_with("bafy") || word.starts_with("Qm")).unwrap();
+    restore_pinset(&cluster, &backup).await;
+    wait_for_text(first, &["approve"], lost).await;
+    let cluster = crate::users::with_users(cluster).await;
+    let first = &cluster.peer(0).folder;
+    let gateway = cluster.port(0, "ipfs.gateway");
+    let get = async |query: &str| Request::line(&format!("GET /ipfs/{lost}{query}")).send(&gateway).await;
+    let is_whole = async || get("").await.is_ok_and(|reply| reply.body == content);
+    let pin = ["--basic-auth", "bob:bob-password", "pin", "add", "--wait", "--public", lost];
+
+    ctl_prints(first, &[&pin[..], &["--mode=direct"]].concat()).await;
+    eventually("the root", || async { progress(get("?format=raw").await.unwrap().status) == 200 }).await;
+    assert!(!is_whole().await);
+
+    ctl_prints(first, &[&pin[..], &["--mode=recursive"]].concat()).await;
+    eventually("the whole file", || async { is_whole().await }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_purge_of_one_user_spares_what_a_restore_has_lost_on_a_peer_that_rejoins() {
     let cluster = start(2).await;
     let (first, second) = (&cluster.peer(0).folder, &cluster.peer(1).folder);

@@ -123,6 +123,12 @@ impl Item {
             && types::Pin::decode(self.pin.as_slice()).is_ok_and(|pin| !is_direct(pin.max_depth))
     }
 
+    /// Whether all requests in the pinset are direct.
+    pub fn has_direct_pin(&self) -> bool {
+        self.mode == PinMode::Direct
+            && types::Pin::decode(self.pin.as_slice()).is_ok_and(|pin| is_direct(pin.max_depth))
+    }
+
     pub fn exposure(&self) -> Exposure {
         types::Pin::decode(self.pin.as_slice()).map_or(Exposure::Nothing, |pin| privacy::exposure(&pin))
     }
