@@ -201,9 +201,8 @@ pub fn pin(
     check_size(&requests, &own)?;
 
     let copies = own.needs.copies;
-    let becomes_private = own.is_private()
-        && request.upload.is_none()
-        && earlier.as_ref().is_some_and(|earlier| !earlier.is_private() && earlier.needs.copies == copies);
+    let public_before = count_public(&requests);
+    let copies_before = copies_of(&requests);
     let object =
         request.object.as_ref().map(|object| object.saved.clone().unwrap_or_else(|| new_object(request, &own)));
     if let Some(object) = &object {
@@ -235,10 +234,18 @@ pub fn pin(
         draft.be_content_with(copies, context.peers);
     }
     // A lack of peers must not keep content public.
-    if becomes_private {
+    if request.upload.is_none() && count_public(&requests) < public_before && copies_of(&requests) == copies_before {
         draft.allow_too_few_peers(&[], context.peers);
     }
     Ok(draft)
+}
+
+fn count_public(requests: &Requests) -> usize {
+    requests.0.iter().filter(|request| !request.is_private()).count()
+}
+
+fn copies_of(requests: &Requests) -> Option<Copies> {
+    Needs::of_all(&requests.0).map(|needs| needs.copies)
 }
 
 fn privacy_of(request: &PinRequest, existing: Option<&types::Pin>) -> Privacy {

@@ -300,6 +300,21 @@ fn the_holders_of_a_direct_pin_keep_only_its_root_until_it_is_direct_again() {
 }
 
 #[test]
+fn an_administrator_makes_the_pins_of_others_private_while_they_lack_peers() {
+    let survivor = peers(&[State::Healthy]);
+    let anonymous = PinRequest { requester: None, ..plain("ann") };
+    for existing in [after(&[plain("ann")]), after(&[plain("ann"), plain("bob")]), after(&[anonymous])] {
+        for (privacy, succeeds) in [(Some(Privacy::Private), true), (None, false)] {
+            let mut change = PinRequest { kept: Kept { inherit: true, ..ALL_KEPT }, ..plain("admin") };
+            change.options.privacy = privacy;
+            let context = RuleContext { defaults: Factors { min: 2, max: 2 }, now: NOW, peers: &survivor };
+            let mut draft = pin(&change, Some(Arc::new(existing.clone())), None, context).unwrap();
+            assert_eq!(draft.use_fallback(&survivor), succeeds, "{:?}", existing.owners);
+        }
+    }
+}
+
+#[test]
 fn an_administrator_who_changes_the_pins_of_others_gets_no_request() {
     let change = PinRequest { kept: Kept { inherit: true, ..ALL_KEPT }, ..plain("admin") };
     let with_privacy = |mut request: PinRequest, privacy| {
