@@ -245,7 +245,7 @@ fn count_public(requests: &Requests) -> usize {
 }
 
 fn copies_of(requests: &Requests) -> Option<Copies> {
-    Needs::of_all(&requests.0).map(|needs| needs.copies)
+    Needs::of_all(requests.deciding_holders()).map(|needs| needs.copies)
 }
 
 fn privacy_of(request: &PinRequest, existing: Option<&types::Pin>) -> Privacy {

@@ -315,6 +315,18 @@ fn an_administrator_makes_the_pins_of_others_private_while_they_lack_peers() {
 }
 
 #[test]
+fn a_pin_that_becomes_private_cannot_ask_for_too_many_copies_beside_a_direct_request() {
+    let existing = after(&[direct(copies(plain("ann"), -1)), copies(plain("bob"), 1)]);
+    let mut change = copies(plain("bob"), 9);
+    change.options.privacy = Some(Privacy::Private);
+    let context = RuleContext { defaults: Factors { min: 2, max: 2 }, now: NOW, peers: &table() };
+
+    let mut draft = pin(&change, Some(Arc::new(existing)), None, context).unwrap();
+
+    assert!(!draft.use_fallback(&table()));
+}
+
+#[test]
 fn an_administrator_who_changes_the_pins_of_others_gets_no_request() {
     let change = PinRequest { kept: Kept { inherit: true, ..ALL_KEPT }, ..plain("admin") };
     let with_privacy = |mut request: PinRequest, privacy| {
