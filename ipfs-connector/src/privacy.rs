@@ -33,7 +33,7 @@ use crate::error::{ConnectorError, Result};
 use crate::holds::Holds;
 use crate::network::equivalent_cids;
 use crate::node::KUBO_CANNOT_HIDE;
-use crate::tracker::plan::item::Item;
+use crate::tracker::plan::item::{Item, Ownership};
 use crate::tracker::store::DueExposure;
 use crate::tracker::{NEEDS_APPROVAL, Tracker, provenance};
 
@@ -168,10 +168,10 @@ impl PrivacyFollower {
             for due in &page {
                 let Ok(cid) = cid_from_bytes(&due.cid) else { continue };
                 let mut exposure = due.exposure;
-                if items.get(&due.cid).is_some_and(Item::has_direct_pin)
+                if let Some(item) = items.get(&due.cid).filter(|item| item.has_direct_pin())
                     && let Some(pin) = node.store().pin(&cid).await?
                 {
-                    exposure = for_direct_pin(exposure, &pin);
+                    exposure = for_direct_pin(exposure, item, &pin);
                 }
                 changes.push((cid, exposure));
             }
@@ -314,7 +314,7 @@ impl PrivacyFollower {
             for pin in pins {
                 has_private |= pin.exposure != Exposure::All;
                 let exposure = items.get(&pin.cid.into()).filter(|item| !item.pin.is_empty()).map(|item| {
-                    if item.has_direct_pin() { for_direct_pin(item.exposure(), &pin) } else { item.exposure() }
+                    if item.has_direct_pin() { for_direct_pin(item.exposure(), item, &pin) } else { item.exposure() }
                 });
                 // The row of a removed pin may be older than the reason to hide it.
                 let stays_hidden =
@@ -351,9 +351,11 @@ impl PrivacyFollower {
 }
 
 /// A direct pin makes only its root public, even if the node still has a recursive pin, such as one that waits for approval.
-fn for_direct_pin(exposure: Exposure, on_node: &PinRow) -> Exposure {
+fn for_direct_pin(exposure: Exposure, item: &Item, on_node: &PinRow) -> Exposure {
     let is_recursive = [on_node.pinned, on_node.pinning].contains(&Some(PinMode::Recursive));
-    if exposure == Exposure::All && is_recursive && on_node.exposure != Exposure::All {
+    // Nothing tells this peer when the rest of such a pin becomes private.
+    let stays_recursive = item.ownership != Ownership::Claimed || item.hold.is_some();
+    if exposure == Exposure::All && is_recursive && (stays_recursive || on_node.exposure != Exposure::All) {
         return Exposure::Root;
     }
     exposure

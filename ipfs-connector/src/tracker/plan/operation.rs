@@ -70,8 +70,9 @@ pub fn apply_entry(existing: Option<&Item>, entry: PinsetEntry, rules: &Rules) -
     }) {
         return None;
     }
+    let takes_held_pin = existing.is_some_and(|item| weakens_held_pin(item, &entry));
     let mut item = existing.cloned().unwrap_or_else(|| new_item(entry.cid));
-    if drops_held_owner(&item, &entry.pin) {
+    if takes_held_pin {
         item.ownership = Ownership::Adopted;
     }
     let created_s = entry.created_s;
@@ -93,15 +94,22 @@ pub fn apply_entry(existing: Option<&Item>, entry: PinsetEntry, rules: &Rules) -
     Some(item)
 }
 
-/// Whether a pin that waits for approval comes back without one of its owners. The new owners must not be able to end it.
-fn drops_held_owner(item: &Item, new_pin: &[u8]) -> bool {
+/// Whether a pin that waits for approval comes back without one of its owners, or with only its root. The new requests must
+/// not be able to end it.
+fn weakens_held_pin(item: &Item, entry: &PinsetEntry) -> bool {
     if item.hold != Some(HoldReason::Guarded) || item.ownership != Ownership::Claimed {
         return false;
     }
+    if item.mode == PinMode::Recursive && entry.mode == PinMode::Direct {
+        return true;
+    }
     // `Pin::owners` lists neither pin objects nor the only request of a pin from before the first user.
     let requests = |pin: &[u8]| Requests::without_labels(&types::Pin::decode(pin).unwrap_or_default()).0;
-    let staying = requests(new_pin);
-    requests(&item.pin).iter().any(|held| !staying.iter().any(|other| other.owner.payer() == held.owner.payer()))
+    let staying = requests(&entry.pin);
+    requests(&item.pin).iter().any(|held| {
+        let mut of_same_owner = staying.iter().filter(|other| other.owner.payer() == held.owner.payer());
+        !of_same_owner.any(|other| held.is_direct() || !other.is_direct())
+    })
 }
 
 /// Applies the removal of a CID from the pinset. `index` is the log index of the removal. If the returned item

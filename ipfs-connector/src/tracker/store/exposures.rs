@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use pinfold_common::model::pin::{Exposure, PinMode};
+use pinfold_common::model::pin::Exposure;
 use pinfold_proto::ids::CidBytes;
 use sqlx::SqliteConnection;
 
@@ -30,9 +30,9 @@ pub(super) fn change_of(before: Option<&Item>, now: &Item) -> Option<Exposure> {
     let exposure = now.exposure();
     // A row without a pin stands for one that was found in the node.
     let is_unknown = before.is_some_and(|before| before.pin.is_empty());
-    // A direct pin may have exposed only the root of a recursive pin on the node.
-    let is_widened = before.is_some_and(|before| before.mode == PinMode::Direct && now.mode == PinMode::Recursive);
-    (is_unknown || is_widened || exposure != before.map_or(Exposure::All, Item::exposure)).then_some(exposure)
+    // A direct pin exposes only the root of a recursive pin on the node.
+    let has_other_mode = before.is_some_and(|before| before.mode != now.mode);
+    (is_unknown || has_other_mode || exposure != before.map_or(Exposure::All, Item::exposure)).then_some(exposure)
 }
 
 pub(super) async fn add(connection: &mut SqliteConnection, changes: &[(String, u8)]) -> Result<()> {

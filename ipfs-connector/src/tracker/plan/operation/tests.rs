@@ -345,6 +345,19 @@ fn only_its_owner_takes_over_a_pin_that_waits_for_approval() {
 }
 
 #[test]
+fn a_direct_pin_does_not_take_over_a_recursive_pin_that_waits_for_approval() {
+    let of = |max_depth: i32, revision: u64| {
+        PinsetEntry::of(&types::Pin { max_depth, ..pin(revision, &[OWN], &[]) }, &OWN.into())
+    };
+    let lost = apply_removal(&Item { pin: of(-1, 1).pin, mode: PinMode::Recursive, ..pinned() }, 2, &rules());
+    let held = Item { hold: Some(HoldReason::Guarded), next_try_ms: None, ..lost };
+
+    for (max_depth, ownership) in [(-1, Ownership::Claimed), (0, Ownership::Adopted)] {
+        assert_eq!(apply_entry(Some(&held), of(max_depth, 3), &rules()).unwrap().ownership, ownership);
+    }
+}
+
+#[test]
 fn no_user_takes_over_a_held_pin_that_lists_no_owner() {
     for objects in [0, 1] {
         let unlisted = PinsetEntry::of(&types::Pin { objects, ..pin(1, &[OWN], &[]) }, &OWN.into());
