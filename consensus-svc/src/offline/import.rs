@@ -33,6 +33,9 @@ use crate::pinset::versions;
 use crate::repin::plan::AWAITED;
 use crate::store::{InitialState, LogId, Membership, OfflineState, StateBuilder};
 
+/// The connector creates this folder at its first start.
+const TRACKER_FOLDER: &str = "tracker";
+
 /// Number of pins written at once.
 const BATCH_PINS: usize = 1000;
 /// Interval between progress messages.
@@ -48,7 +51,7 @@ const TERM: u64 = 1;
 
 pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) -> Result<()> {
     let overrides = Overrides::of(config, arguments)?;
-    let OldState { accounts, names, pin_count: old_pins } = existing(folder).await?;
+    let OldState { accounts, names, pin_count: old_pins, has_had_private } = existing(folder).await?;
     let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));
     let mut stdin = io::stdin().lock();
     let question = "The pinset (state) of this peer will be replaced. Continue? [y/n]:";
@@ -60,6 +63,7 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     let replacement = Replacement::begin(folder.path())?;
     let mut initial = new_cluster(config, LogId { term: TERM, node: 0, index: PINS_INDEX }, 1);
     initial.accounts = accounts;
+    keep_mark_of_privacy(&mut initial, config, has_had_private);
     initial.names = crate::names::after_restore(&names);
     let name = path.unwrap_or(Path::new("stdin"));
     let filled = match path {
@@ -106,6 +110,28 @@ struct OldState {
     accounts: Arc<types::Accounts>,
     names: Arc<Names>,
     pin_count: u64,
+    /// `None` if the state is missing or damaged.
+    has_had_private: Option<bool>,
+}
+
+/// The disks may have private content that the new state does not know. Without the mark, a new pin would publish it.
+pub fn keep_mark_of_privacy(initial: &mut InitialState, config: &Config, has_had_private: Option<bool>) {
+    let has_stored_content = || !config.stores_in_kubo && config.folder.join(TRACKER_FOLDER).exists();
+    if has_had_private.unwrap_or_else(has_stored_content) {
+        let mark = privacy::mark_of_use();
+        initial.settings.insert(mark.key, mark.value);
+    }
+}
+
+/// Whether the state of this peer has had private content. `None` if it is missing or damaged.
+pub async fn has_had_private(folder: &StateFolder) -> Option<bool> {
+    if !has_data(folder.path()).ok()? {
+        return None;
+    }
+    let state = OfflineState::open(folder.path(), &folder.scratch()).await.ok()?;
+    let has_had_private = privacy::was_used(&state.facts().settings);
+    state.close().await;
+    Some(has_had_private)
 }
 
 async fn existing(folder: &StateFolder) -> Result<OldState> {
@@ -122,8 +148,9 @@ async fn existing(folder: &StateFolder) -> Result<OldState> {
             };
             let names = state.facts().names.values().map(renumbered).collect();
             let pin_count = state.pin_count();
+            let has_had_private = Some(privacy::was_used(&state.facts().settings));
             state.close().await;
-            Ok(OldState { accounts: Arc::new(accounts), names: Arc::new(names), pin_count })
+            Ok(OldState { accounts: Arc::new(accounts), names: Arc::new(names), pin_count, has_had_private })
         }
         // Continue without the users and tokens, because an import must also work if the old state is damaged.
         Err(error) => {

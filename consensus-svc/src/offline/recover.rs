@@ -8,7 +8,7 @@ use pinfold_common::model::phrases;
 use pinfold_common::size::number_text;
 
 use super::RecoverArgs;
-use super::import::new_cluster;
+use super::import::{self, new_cluster};
 use crate::cluster::changes;
 use crate::config::Config;
 use crate::error::Result;
@@ -20,8 +20,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn run(config: &Config, folder: &StateFolder, arguments: &RecoverArgs) -> Result<()> {
     let from = arguments.from.as_deref().unwrap_or(folder.path());
+    // A recovery of the present state keeps its settings anyway.
+    let has_had_private = if arguments.from.is_some() { import::has_had_private(folder).await } else { Some(false) };
     let state = OfflineState::open(from, &folder.scratch()).await?;
-    let recovered = recover(config, folder, arguments, &state).await;
+    let recovered = recover(config, folder, arguments, &state, has_had_private).await;
     state.close().await;
     let Some((replacement, initial, pins)) = recovered? else { return Ok(()) };
     let member = Member { cluster_id: initial.cluster_id.clone(), node_id: initial.own.node_id, ..Member::default() };
@@ -43,6 +45,7 @@ async fn recover(
     folder: &StateFolder,
     arguments: &RecoverArgs,
     state: &OfflineState,
+    has_had_private: Option<bool>,
 ) -> Result<Option<(Replacement, InitialState, u64)>> {
     let facts = state.facts();
     let last = state.last().unwrap_or_default();
@@ -65,6 +68,7 @@ async fn recover(
     let applied = LogId { term: last.term.max(1), node: 0, index: last.index.max(1) };
     let mut initial = new_cluster(config, applied, facts.lineage + 1);
     initial.settings = facts.settings.clone();
+    import::keep_mark_of_privacy(&mut initial, config, has_had_private);
     SecretChange::forget(&mut initial.settings);
     invitations::end_earlier(&mut initial.settings, initial.own.node_id);
     initial.accounts = facts.accounts.clone();

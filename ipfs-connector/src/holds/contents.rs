@@ -130,6 +130,11 @@ impl Holds {
         let was_private = user.is_none()
             && (node.store().has_removed_private(cid).await?
                 || (request.for_consent && node.store().was_released_in_private(cid).await?));
+        // A restore leaves no record of the pins that it loses.
+        let is_lost_private =
+            |item: &Item| owned::is_held_for(item, user) && !item.pin.is_empty() && item.exposure() != Exposure::All;
+        let was_private =
+            was_private || !owned::select(&self.tracker, holders.pins(), is_lost_private).await?.is_empty();
         Ok(KeepersReply {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),

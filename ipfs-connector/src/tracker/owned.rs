@@ -46,6 +46,12 @@ pub fn belongs_to(item: &Item, user: Option<&str>) -> bool {
     item.assignment != Assignment::Removed && user.is_none_or(is_owner)
 }
 
+/// Whether the pin waits for the approval of its unpin, and may have been this user's. `None` stands for an administrator.
+pub fn is_held_for(item: &Item, user: Option<&str>) -> bool {
+    let is_owner = |user| Pin::decode(item.pin.as_slice()).is_ok_and(|pin| has_recursive_request(&pin, user));
+    item.is_held_removal() && user.is_none_or(is_owner)
+}
+
 fn has_recursive_request(pin: &Pin, user: &str) -> bool {
     // The list of owners may leave out requests that were made without a login.
     if user.is_empty() {

@@ -215,26 +215,61 @@ async fn a_name_that_becomes_private_hides_the_version_that_a_restore_has_lost()
     eventually("the refusal", || async { progress(status().await) == 404 }).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_direct_pin_shows_only_the_root_of_a_private_pin_that_a_restore_has_lost() {
-    let cluster = start(1).await;
+/// Adds a file of two blocks, and restores an earlier pinset. Returns the CID and the content.
+async fn lose_by_restore(cluster: &TestCluster, privacy: &str) -> (String, Vec<u8>) {
     let first = &cluster.peer(0).folder;
-    let backup = save_pinset(&cluster).await;
+    let backup = save_pinset(cluster).await;
     let local = tempfile::tempdir().unwrap();
     let path = local.path().join("file");
     let content = stored::file(&[1, 2]);
     std::fs::write(&path, &content).unwrap();
-    let add = ["add", "-Q", "--wait", "--private", path.to_str().unwrap()];
+    let add = ["add", "-Q", "--wait", privacy, path.to_str().unwrap()];
     let added = ctl_prints(first, &[&add[..], &stored::PIECE_ARGUMENTS[..]].concat()).await;
     let lost = added.split_whitespace().find(|word| word.starts_with("bafy") || word.starts_with("Qm")).unwrap();
-    restore_pinset(&cluster, &backup).await;
+    restore_pinset(cluster, &backup).await;
     wait_for_text(first, &["approve"], lost).await;
+    (lost.to_owned(), content)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_pin_that_a_restore_has_lost_is_private_when_it_is_pinned_again() {
+    let cluster = start(1).await;
+    let (lost, _) = lose_by_restore(&cluster, "--private").await;
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &lost]).await;
+
+    let listed = cluster.ctl_prints(0, &["pin", "ls", &lost]).await;
+    assert!(listed.to_lowercase().contains("private"), "{listed}");
+    let request = Request::line(&format!("GET /ipfs/{lost}?format=raw"));
+    assert_eq!(request.send(&cluster.port(0, "ipfs.gateway")).await.unwrap().status, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_direct_pin_neither_ends_nor_publishes_the_rest_of_a_pin_that_a_restore_has_lost() {
+    let cluster = start(1).await;
+    let (lost, content) = lose_by_restore(&cluster, "--public").await;
+    let gateway = cluster.port(0, "ipfs.gateway");
+    let request = || Request::line(&format!("GET /ipfs/{lost}"));
+    let is_whole = async || request().send(&gateway).await.is_ok_and(|reply| reply.body == content);
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--mode=direct", &lost]).await;
+    eventually("the refusal", || async { !is_whole().await }).await;
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--public", "--mode=recursive", &lost]).await;
+    eventually("the whole file", || async { is_whole().await }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_direct_pin_shows_only_the_root_of_a_private_pin_that_a_restore_has_lost() {
+    let cluster = start(1).await;
+    let (lost, content) = lose_by_restore(&cluster, "--private").await;
     let cluster = crate::users::with_users(cluster).await;
     let first = &cluster.peer(0).folder;
     let gateway = cluster.port(0, "ipfs.gateway");
     let get = async |query: &str| Request::line(&format!("GET /ipfs/{lost}{query}")).send(&gateway).await;
     let is_whole = async || get("").await.is_ok_and(|reply| reply.body == content);
-    let pin = ["--basic-auth", "bob:bob-password", "pin", "add", "--wait", "--public", lost];
+    let pin = ["--basic-auth", "bob:bob-password", "pin", "add", "--wait", "--public", &lost];
 
     ctl_prints(first, &[&pin[..], &["--mode=direct"]].concat()).await;
     eventually("the root", || async { progress(get("?format=raw").await.unwrap().status) == 200 }).await;
