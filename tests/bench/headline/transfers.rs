@@ -107,10 +107,10 @@ async fn reads(node: &Node, cid: &str, bytes: u64) -> Result<[f64; 2], BenchErro
 /// The goal is half of the time that 0.5.0 takes on the same machine.
 pub async fn small_blocks(table: &mut Table<'_>) -> Result<(), BenchError> {
     crate::huge_pin::run(table.report, SMALL_BLOCKS).await?;
-    for step in ["upload", "copy", "collection"] {
+    for (step, label) in [("upload", "upload"), ("copy", "copy"), ("collection", "garbage collection")] {
         let name = format!("huge.{step}");
         let (ours, theirs) = (table.report.get(&name), table.report.baseline(&name));
-        let work = format!("{step} of 500,000 small blocks");
+        let work = format!("{label} of 500,000 small blocks");
         let row = Row { name, work, beside: "the baseline", unit: Unit::Cost("s"), goal: 2.0 };
         table.add(row, Vec::from_iter(ours), Vec::from_iter(theirs));
     }
