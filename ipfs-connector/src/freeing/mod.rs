@@ -31,14 +31,11 @@ use crate::holds::Holds;
 use crate::node::{GcEvents, NodeError, PinState};
 use crate::tracker::currency::log_name;
 use crate::tracker::pinned_holds::end_pinned;
-use crate::tracker::plan::item::{HoldReason, Item};
+use crate::tracker::plan::item::{HoldReason, Item, UNFINISHED};
 use crate::tracker::store::Store;
 use crate::tracker::{PAGE, Tracker};
 
 const COMPARE_DEADLINE: Duration = Duration::from_secs(3);
-/// The statuses of pins that the node has not finished.
-pub const UNFINISHED: u32 =
-    TrackerStatus::PinQueued.bit() | TrackerStatus::PinError.bit() | TrackerStatus::UnexpectedlyUnpinned.bit();
 
 /// The rows of the tracker's table whose blocks must stay.
 const KEPT_ROWS: [Rows; 4] = [

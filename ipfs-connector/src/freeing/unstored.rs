@@ -25,9 +25,9 @@ use pinfold_proto::types::Pin;
 use prost::Message as _;
 use tokio::time::{Instant, timeout};
 
-use super::{Collector, NOT_ASKED, UNFINISHED};
+use super::{Collector, NOT_ASKED};
 use crate::error::Result;
-use crate::tracker::plan::item::{Assignment, PinsetEntry};
+use crate::tracker::plan::item::{Assignment, PinsetEntry, UNFINISHED};
 use crate::tracker::{PAGE, Tracker};
 
 /// An automatic collection uses a list for this many times as long as making it has taken.

@@ -24,11 +24,10 @@ use tokio::sync::mpsc;
 use super::Holds;
 use super::edits::{is_of_edit, is_of_link, is_public};
 use crate::error::Result;
-use crate::freeing::UNFINISHED;
 use crate::hold_table::record_of;
 use crate::node::{IpfsNode, NodeError};
 use crate::tracker::owned;
-use crate::tracker::plan::item::Item;
+use crate::tracker::plan::item::{Item, UNFINISHED};
 
 /// With Kubo, a listing ends after this many blocks, because they are remembered in memory.
 const MAX_KUBO_BLOCKS: usize = 1_000_000;

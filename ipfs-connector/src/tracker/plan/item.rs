@@ -11,6 +11,10 @@ use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::types::{self, Reason};
 use prost::Message as _;
 
+/// The statuses of pins that the node has not finished.
+pub const UNFINISHED: u32 =
+    TrackerStatus::PinQueued.bit() | TrackerStatus::PinError.bit() | TrackerStatus::UnexpectedlyUnpinned.bit();
+
 /// What this peer must do with a CID, according to the pinset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Assignment {
