@@ -60,6 +60,12 @@ pub fn find(peer: &Peer, data: &[u8]) -> Option<Location> {
     large_blocks(&peer.folder).into_iter().find(is_it)
 }
 
+/// Whether a large block contains this data. A small file with a modification time is more than its data.
+pub fn contains(peer: &Peer, data: &[u8]) -> bool {
+    let has_data = |block: Vec<u8>| block.windows(data.len()).any(|window| window == data);
+    large_blocks(&peer.folder).iter().filter_map(Location::read).any(has_data)
+}
+
 /// Damages the block of a piece. Returns false if the peer does not have it. In a pack, the data of an empty or deleted
 /// block is zeros.
 pub fn damage(peer: &Peer, piece: u64, how: Damage) -> bool {

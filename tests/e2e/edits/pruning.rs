@@ -64,7 +64,7 @@ async fn a_purge_leaves_the_current_version_on_a_peer_that_stands_in() {
     let local = tempfile::tempdir().unwrap();
     let (kept, removed) = (content::bytes(1, 100_000), content::bytes(2, 100_000));
     let paths = [write(local.path(), "kept", &kept), write(local.path(), "removed", &removed)];
-    let has = |data: &[u8]| stored::find(cluster.peer(stand_in), data).is_some();
+    let has = |data: &[u8]| stored::contains(cluster.peer(stand_in), data);
     eventually("an edit that reaches the stand-in", || async {
         let code = cluster.run_ctl(stand_in, &["files", "put", &paths[0], &paths[1], "album/"]).await.0;
         (code == 0 && has(&kept) && has(&removed)).then_some(())
