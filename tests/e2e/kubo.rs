@@ -69,6 +69,10 @@ async fn successful_uploads_are_complete_despite_an_automatic_gc_of_kubo() {
     for n in 0..12 {
         let data = content::bytes(100 + n, 3_000_001);
         let answer = cluster.rest(0).add("stream-channels=true&cid-version=1", "x", &data).await;
+        // An upload that fails before its first line gets an error status.
+        if answer.status == 500 {
+            continue;
+        }
         let Some(cid) = answer.lines::<AddedJson>().pop().and_then(|line| line.cid) else { continue };
         succeeded += 1;
         assert!(cat(&cluster, 0, &cid).await.unwrap() == data, "{cid} was added, but is incomplete");
