@@ -98,6 +98,7 @@ impl Model {
             Operation::BackUpPinset => self.pinset_backup = Some(Box::new(self.clone())),
             Operation::RestorePinset => self.restore_pinset(),
             Operation::TakeAway => self.away = Some(step.peer),
+            Operation::Rejoin => self.away = None,
             Operation::AwaitCleanup => self.garbage.append(&mut self.failed),
             Operation::Rebuild => self.rescued = &self.garbage | &self.failed,
             Operation::AddPartly { .. }

@@ -30,6 +30,10 @@ impl Model {
             Some(Success) if is_one_away && matches!(step.operation, Operation::Collect | Operation::Pin { .. }) => {
                 Either
             }
+            // After a rebuild, an unfinished pin may turn out to have any of the rescued blocks, and to be private.
+            Some(Success) if step.operation.inherits_privacy() && !self.rescued.is_empty() && self.has_unfinished() => {
+                Either
+            }
             Some(expectation) => expectation,
             None => Skip,
         }
@@ -131,10 +135,16 @@ impl Model {
             Operation::BackUpPinset => only_if(self.setup.peers == 1 && self.pinset_backup.is_none()),
             Operation::RestorePinset => only_if(self.pinset_backup.is_some()),
             Operation::TakeAway => only_if(self.setup.peers == 3),
+            // On small disks, the pins of that peer could displace uploads on the others.
+            Operation::Rejoin => only_if(self.away.is_some() && self.setup.disk_bytes.is_none()),
             Operation::AwaitCleanup => only_if(!self.failed.is_empty()),
             Operation::Collect | Operation::Kill | Operation::Rebuild => Success,
             Operation::AddDisk | Operation::ReplaceDisk { .. } | Operation::PullDisk { .. } => Success,
         })
+    }
+
+    fn has_unfinished(&self) -> bool {
+        self.requests().any(|(_, request)| request.progress < Progress::Complete)
     }
 
     /// Whether neither the quota nor a disk can refuse this many further bytes.

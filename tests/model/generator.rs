@@ -19,7 +19,7 @@ const UNIT_BYTES: u64 = LEAF_BYTES as u64 + 1000;
 type Kind = fn(&mut Dice) -> Operation;
 
 /// Each kind of operation with its usual weight.
-const KINDS: [(u32, Kind); 32] = [
+const KINDS: [(u32, Kind); 33] = [
     (8, Dice::add),
     (14, Dice::store),
     (3, |dice| Operation::AddByLink {
@@ -71,6 +71,7 @@ const KINDS: [(u32, Kind); 32] = [
     (2, |_| Operation::AddDisk),
     (2, |dice| Operation::ReplaceDisk { is_killed: dice.chance(0.5) }),
     (1, |dice| Operation::PullDisk { is_killed: dice.chance(0.8) }),
+    (8, |_| Operation::Rejoin),
 ];
 
 pub fn history(seed: u64) -> History {

@@ -25,7 +25,7 @@ use crate::operations::History;
 use crate::run::{Options, run};
 
 /// Seeds whose histories take about a minute together.
-const FIXED_SEEDS: [u64; 3] = [1, 6, 12];
+const FIXED_SEEDS: [u64; 3] = [1, 2, 6];
 
 /// The numbers in an environment variable, separated by spaces.
 fn numbers(variable: &str) -> Option<Vec<u64>> {

@@ -195,6 +195,8 @@ pub enum Operation {
     },
     /// Kills one of three peers. It returns before the next operation that needs all peers.
     TakeAway,
+    /// The peer that is away is removed, and joins again with its disks.
+    Rejoin,
     /// Waits until the blocks of failed uploads must be gone.
     AwaitCleanup,
 }
@@ -211,8 +213,16 @@ pub enum Outcome {
 impl Operation {
     /// Whether the operation runs while a peer is away. Uploads would wait for that peer.
     pub fn runs_without_a_peer(self) -> bool {
-        use Operation::{Collect, Pin, Purge, SetQuota, Unpin};
-        matches!(self, Pin { .. } | Unpin { .. } | Purge { .. } | SetQuota { .. } | Collect)
+        use Operation::{CancelUploads, Collect, Pin, Purge, Rejoin, SetQuota, Unpin};
+        matches!(
+            self,
+            Pin { .. } | Unpin { .. } | Purge { .. } | CancelUploads { .. } | SetQuota { .. } | Collect | Rejoin
+        )
+    }
+
+    pub fn inherits_privacy(self) -> bool {
+        use Operation::{Add, AddByLink, Pin, Store};
+        matches!(self, Add { .. } | AddByLink { .. } | Store { .. } | Pin { .. })
     }
 
     /// Whether `next` follows at once, while the peers are still copying what this operation has asked for.

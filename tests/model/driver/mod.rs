@@ -202,6 +202,7 @@ impl Driver {
                 self.fail(peer, operation).await;
                 Ok(())
             }
+            Operation::Rejoin => self.rejoin(peer).await,
             Operation::AwaitCleanup => Ok(()),
         };
         answer.map_or_else(Outcome::Refused, |()| Outcome::Done)
@@ -388,13 +389,30 @@ impl Driver {
         let line = format!("--config {} backup restore --force {}", peer.folder.display(), self.pinset_backup);
         let restored = self.run_ctl(&line).await;
         self.restart(0).await;
-        // The peer may hold back the unpins of what the backup lacks, and settles only after an approval.
+        self.settle_with_approval().await;
+        restored.map(drop)
+    }
+
+    async fn rejoin(&mut self, other: usize) -> Answer {
+        let away = self.cluster.index_of(&self.away.parse().expect("a peer that is away"));
+        self.admin(other, &format!("peers rm --force {}", self.away)).await?;
+        let folder = |peer: usize| self.cluster.peer(peer).folder.display();
+        let printed = self.run_ctl(&format!("--config {} peers invite", folder(other))).await?;
+        let invitation =
+            printed.split_whitespace().find(|word| word.starts_with("pinfold-invite-")).expect("an invitation");
+        self.run_ctl(&format!("--config {} rejoin --force {invitation}", folder(away))).await?;
+        self.restart(away).await;
+        self.settle_with_approval().await;
+        Ok(())
+    }
+
+    /// A peer may hold back the unpins of what the pinset lacks, and settles only after an approval.
+    async fn settle_with_approval(&self) {
         let approve = || self.admin(0, "approve --all").map(|_| false);
         tokio::select! {
-        () = self.settle() => {}
-        failure = Wait::new("a settled peer").until(approve) => panic!("{failure:?}"),
+            () = self.settle() => {}
+            failure = Wait::new("a settled peer").until(approve) => panic!("{failure:?}"),
         }
-        restored.map(drop)
     }
 
     async fn fail(&mut self, peer: usize, operation: Operation) {
