@@ -178,10 +178,11 @@ impl State {
 
     async fn select(&self, query: Select) -> Result<Vec<SqliteRow>> {
         let mut connection = self.reader().await?;
-        match query.fetch_all(&mut *connection).await {
-            Err(_) if !has_tables(&mut connection).await? => Ok(Vec::new()),
-            rows => rows.map_err(|error| self.unreadable(error)),
+        // This comes first, because the tables may appear right after a query has missed them.
+        if !has_tables(&mut connection).await? {
+            return Ok(Vec::new());
         }
+        query.fetch_all(&mut *connection).await.map_err(|error| self.unreadable(error))
     }
 
     async fn select_messages<M: Message + Default>(&self, query: Select) -> Result<Vec<M>> {
