@@ -187,7 +187,8 @@ async fn an_upload_ends_when_its_user_is_removed() {
     let part = "--B\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a\"\r\n\r\nmore will follow";
     upload.write(format!("{:x}\r\n{part}\r\n", part.len()).as_bytes()).await;
     as_ann(&cluster, 0, &["user", "rm", "eve"], "").await;
-    assert!(upload.read_to_close().await.is_some(), "the connection stays open");
+    let answer = String::from_utf8(upload.read_to_close().await.expect("the connection is closed")).unwrap();
+    assert!(answer.contains("the credentials"), "{answer}");
     assert_eq!(send(&cluster, 0, "GET /allocations", ANN).await.status, 204, "nothing was pinned");
 }
 

@@ -213,6 +213,7 @@ fn unreadable(error: multer::Error) -> Error {
         multer::Error::IncompleteFieldData { field_name: Some(name) } => {
             format!("the part {:?} is incomplete", shorten(&name))
         }
+        multer::Error::StreamReadFailed(cause) => cause.to_string(),
         error => error.to_string(),
     };
     Error::invalid(format!("read the upload: {reason}"))

@@ -61,7 +61,8 @@ pub async fn with_access_control<F: Future<Output = Response<Body>>>(
         Ok(user) => user,
         Err(refusal) => return refused(&refusal, refuse),
     };
-    let request = head.map(|()| revocable_request(body, access_control.revocation(&user)));
+    let body = revocable_request(body, head.extensions(), access_control.revocation(&user));
+    let request = head.map(|()| body);
     let answer = with_cors(cors, request, |request| answer(request, user.clone())).await;
     answer.map(|body| revocable_response(body, access_control.revocation(&user)))
 }

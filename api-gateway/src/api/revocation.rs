@@ -9,7 +9,9 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use http::Extensions;
 use http_body::{Body as _, Frame, SizeHint};
+use pinfold_http::StopReading;
 
 /// Time in which a response can still be completed after the credentials have been revoked. Users who change their own
 /// password revoke the credentials of this very request, but must get its response.
@@ -22,9 +24,13 @@ struct RevocableBody {
     revoked: Option<BoxFuture<'static, ()>>,
 }
 
-/// Makes the body of a request fail as soon as its credentials are revoked.
-pub fn revocable_request(body: Body, revoked: Option<BoxFuture<'static, ()>>) -> Body {
-    if body.is_end_stream() { body } else { revocable(body, revoked) }
+/// Makes the body of a request fail as soon as its credentials are revoked. The server then reads no more of it.
+pub fn revocable_request(body: Body, extensions: &Extensions, revoked: Option<BoxFuture<'static, ()>>) -> Body {
+    if body.is_end_stream() {
+        return body;
+    }
+    let StopReading(stop_reading) = StopReading::of(extensions);
+    revocable(body, revoked.map(|revoked| revoked.map(move |()| stop_reading.trigger()).boxed()))
 }
 
 /// Makes the body of a response fail soon after the credentials are revoked, unless the whole response is ready.

@@ -29,3 +29,4 @@ pub use server::{
     ClientAddress, CloseConnection, Handler, LocalUser, bind, check_files, is_grpc, is_grpc_web, serve, serve_local,
 };
 pub use spool::Spools;
+pub use watched_request::StopReading;

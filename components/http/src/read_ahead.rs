@@ -7,7 +7,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use http::Response;
+use http::{Request, Response};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyStream, StreamBody};
 use tokio::sync::mpsc;
@@ -19,13 +19,17 @@ use crate::watched_request::{WatchedRequest, watch};
 /// Consecutive frames of a response.
 type Frames = BoxStream<'static, Result<Frame<Bytes>, axum::Error>>;
 
-/// Passes the body of a request to `handle`. Until that body ends, what the client has not taken of the response waits
+/// Passes a request to `handle`. Until its body ends, what the client has not taken of the response waits
 /// in `spools`.
-pub async fn answer_during_request<F>(body: Body, spools: &Spools, handle: impl FnOnce(Body) -> F) -> Response<Body>
+pub async fn answer_during_request<F>(
+    request: Request<Body>,
+    spools: &Spools,
+    handle: impl FnOnce(Request<Body>) -> F,
+) -> Response<Body>
 where
     F: Future<Output = Response<Body>>,
 {
-    let (watched, mut request) = watch(body);
+    let (watched, mut request) = watch(request);
     let answer = handle(watched).await;
     if answer.body().size_hint().exact().is_some() || request.has_ended() {
         request.discard_rest();
@@ -97,8 +101,9 @@ mod tests {
         let spools = Spools::new(&folder.path().join("missing"));
         let pieces: Vec<Vec<u8>> = (0..10).map(|byte| vec![byte; 100_000]).collect();
         let upload = Body::from_stream(stream::iter(pieces.clone()).map(std::io::Result::Ok));
+        let echo = |request: Request<Body>| ready(Response::new(request.into_body()));
 
-        let answer = answer_during_request(upload, &spools, |body| ready(Response::new(body))).await;
+        let answer = answer_during_request(Request::new(upload), &spools, echo).await;
 
         assert!(axum::body::to_bytes(answer.into_body(), usize::MAX).await.unwrap() == pieces.concat());
     }

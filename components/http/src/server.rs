@@ -193,12 +193,11 @@ impl<H: Handler> Port<H> {
         if !is_duplex {
             request.extensions_mut().insert(self.spools.clone());
         }
-        let (head, body) = request.into_parts();
-        let handle = |body| self.handler.handle(Request::from_parts(head, body));
+        let handle = |request| self.handler.handle(request);
         if is_duplex {
-            return Box::pin(answer_during_request(body, &self.spools, handle)).await;
+            return Box::pin(answer_during_request(request, &self.spools, handle)).await;
         }
-        let answered = Box::pin(answer_after_request(body, &self.spools, handle)).await;
+        let answered = Box::pin(answer_after_request(request, &self.spools, handle)).await;
         answered.unwrap_or_else(|error| overloaded(&error.message))
     }
 

@@ -8,7 +8,9 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::future::{MaybeDone, maybe_done};
 use futures::{FutureExt as _, StreamExt as _};
+use http::{Extensions, Request};
 use http_body::{Frame, SizeHint};
+use pinfold_common::shutdown::Shutdown;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -16,19 +18,37 @@ use tokio::time::timeout;
 /// Maximum time to discard the rest of a request. The timeouts for a client that stalls apply as well.
 const DISCARD_DEADLINE: Duration = Duration::from_secs(3600);
 
-/// A request whose body a handler has.
-pub struct WatchedRequest(MaybeDone<oneshot::Receiver<Body>>);
+/// A signal that the server must not read what the handler leaves of a request. That aborts the upload, even if the client
+/// reads no response while it sends.
+#[derive(Clone, Debug)]
+pub struct StopReading(pub Shutdown);
 
-/// Returns the body for the handler.
-pub fn watch(body: Body) -> (Body, WatchedRequest) {
+impl StopReading {
+    /// Returns the signal from the extensions of a request. The rest of a request without one is never read.
+    pub fn of(extensions: &Extensions) -> StopReading {
+        extensions.get().cloned().unwrap_or_else(|| StopReading(Shutdown::new()))
+    }
+}
+
+/// A request whose body a handler has.
+pub struct WatchedRequest {
+    unread: MaybeDone<oneshot::Receiver<Body>>,
+    stop_reading: Shutdown,
+}
+
+/// Returns the request for the handler.
+pub fn watch(mut request: Request<Body>) -> (Request<Body>, WatchedRequest) {
     let (sender, unread) = oneshot::channel();
-    (Body::new(Watched { body, unread: Some(sender) }), WatchedRequest(maybe_done(unread)))
+    let stop_reading = Shutdown::new();
+    request.extensions_mut().insert(StopReading(stop_reading.clone()));
+    let request = request.map(|body| Body::new(Watched { body, unread: Some(sender) }));
+    (request, WatchedRequest { unread: maybe_done(unread), stop_reading })
 }
 
 impl WatchedRequest {
     /// Completes when the handler has read the whole body, or has dropped it.
     pub fn end(&mut self) -> impl Future<Output = ()> + Unpin {
-        &mut self.0
+        &mut self.unread
     }
 
     pub fn has_ended(&mut self) -> bool {
@@ -40,7 +60,9 @@ impl WatchedRequest {
     pub fn discard_rest(mut self) -> JoinHandle<()> {
         tokio::spawn(async move {
             self.end().await;
-            if let Some(Ok(rest)) = Pin::new(&mut self.0).take_output() {
+            if let Some(Ok(rest)) = Pin::new(&mut self.unread).take_output()
+                && !self.stop_reading.is_triggered()
+            {
                 let mut rest = rest.into_data_stream();
                 let _ = timeout(DISCARD_DEADLINE, async { while let Some(Ok(_)) = rest.next().await {} }).await;
             }

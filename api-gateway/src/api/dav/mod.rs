@@ -14,11 +14,9 @@ mod respond;
 mod xml;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
-use futures::StreamExt as _;
-use http::header::{ALLOW, EXPECT, LAST_MODIFIED};
+use http::header::{ALLOW, LAST_MODIFIED};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Request, StatusCode};
 use ipfs_gateway::{Download, http_date};
@@ -36,8 +34,6 @@ use crate::config::Config;
 use crate::operations::Operations;
 
 const METHODS: &str = "OPTIONS, GET, HEAD, PUT, DELETE, MKCOL, COPY, MOVE, PROPFIND, PROPPATCH, LOCK, UNLOCK";
-/// Maximum time to keep reading a refused upload. Many clients read the response only after they have sent everything.
-const DRAIN_DEADLINE: Duration = Duration::from_secs(5);
 
 pub struct Dav {
     operations: Operations,
@@ -91,10 +87,6 @@ impl Dav {
             Err(failure) => failure,
         };
         tracing::debug!(method = %head.method, path = head.uri.path(), error = failure.message, "request failed");
-        // Reading would ask a client that waits for permission to send its body.
-        if !head.headers.contains_key(EXPECT) {
-            let _ = tokio::time::timeout(DRAIN_DEADLINE, async { while let Some(Ok(_)) = body.next().await {} }).await;
-        }
         let mut answer = respond::error(failure.status, &failure.message);
         if failure.status == StatusCode::METHOD_NOT_ALLOWED {
             answer.headers_mut().insert(ALLOW, HeaderValue::from_static(METHODS));

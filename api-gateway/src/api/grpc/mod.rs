@@ -105,7 +105,8 @@ impl Grpc {
             Err(error) => return Status::from(error).into_http(),
         };
         let revoked = self.access_control.revocation(&user);
-        let mut request = head.map(|()| revocable_request(body, self.access_control.revocation(&user)));
+        let body = revocable_request(body, head.extensions(), self.access_control.revocation(&user));
+        let mut request = head.map(|()| body);
         request.extensions_mut().insert(user);
         // `Routes` is always ready, so there is no need for `poll_ready`.
         match self.routes.clone().call(request).await {

@@ -86,9 +86,9 @@ impl Call<'_> {
         let link = self.link().await.and_then(Link::unexpired);
         let boundary = multipart::boundary(&self.parts.headers)?;
         let request_bytes = http_body::Body::size_hint(&body).lower();
-        let body = revocable_request(body, link.as_ref().ok().and_then(|link| credentials.revocation(&link.user)));
+        let revoked = link.as_ref().ok().and_then(|link| credentials.revocation(&link.user));
+        let body = revocable_request(body, &self.parts.extensions, revoked);
 
-        // This also discards the rest of a refused upload for a while. Browsers read no answer before they have sent it.
         let (inputs, input) = mpsc::channel(QUEUE_SIZE);
         tokio::spawn(multipart::feed(body, boundary, Escaping::ByClient, inputs));
         match self.rest.operations.upload_with_link(&link?, request_bytes, ReceiverStream::new(input)).await {

@@ -155,7 +155,7 @@ impl Web {
                 downloads::serve_file(self, &visitor, &head.clone().into_parts().0).await
             }
             Method::GET | Method::HEAD => self.show(&visitor, path, head.uri().query().unwrap_or_default()).await,
-            Method::POST => self.act(&visitor, head, path, revocable_request(body, revoked())).await,
+            Method::POST => self.act(&visitor, head, path, revocable_request(body, head.extensions(), revoked())).await,
             _ => return wrong_method(&visitor),
         };
         match outcome {

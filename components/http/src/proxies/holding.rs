@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Response};
+use http::{HeaderValue, Request, Response};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyStream, StreamBody};
 use pinfold_common::Result;
@@ -18,16 +18,16 @@ use crate::watched_request::watch;
 /// Maximum time for which a response waits for the rest of a request that the handler does not want.
 const REFUSAL_DELAY: Duration = Duration::from_secs(15);
 
-/// Passes the body of a request to `handle`, and returns the response when that body has ended.
+/// Passes a request to `handle`, and returns the response when its body has ended.
 pub async fn answer_after_request<F>(
-    body: Body,
+    request: Request<Body>,
     spools: &Spools,
-    handle: impl FnOnce(Body) -> F,
+    handle: impl FnOnce(Request<Body>) -> F,
 ) -> Result<Response<Body>>
 where
     F: Future<Output = Response<Body>>,
 {
-    let (watched, mut request) = watch(body);
+    let (watched, mut request) = watch(request);
     let (head, mut answer) = handle(watched).await.into_parts();
     if answer.size_hint().exact().is_none() && !request.has_ended() {
         answer = run_ahead(answer, spools, request.end()).await?;
@@ -78,8 +78,8 @@ mod tests {
             });
             let started = tokio::time::Instant::now();
             let spools = Spools::new(&std::env::temp_dir());
-            let handle = |body| std::future::ready(Response::new(handle(body)));
-            let answer = answer_after_request(Body::from_stream(pieces), &spools, handle).await.unwrap();
+            let handle = |request: Request<Body>| std::future::ready(Response::new(handle(request.into_body())));
+            let answer = answer_after_request(Request::new(Body::from_stream(pieces)), &spools, handle).await.unwrap();
             assert_eq!(started.elapsed().as_secs(), 3);
             assert_eq!(axum::body::to_bytes(answer.into_body(), 9).await.unwrap(), expected);
         }

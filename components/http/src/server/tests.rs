@@ -52,7 +52,10 @@ impl Handler for Echo {
             });
             return Response::new(Body::from(held(vec![0_u8; 64 * 1024 * 1024].into(), NotifyDropped)));
         }
-        if path == "/refuse" {
+        if path == "/abort" {
+            crate::StopReading::of(request.extensions()).0.trigger();
+        }
+        if path == "/refuse" || path == "/abort" {
             return Response::new(Body::from("refused"));
         }
         if path == "/stream" {

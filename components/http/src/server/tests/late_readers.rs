@@ -108,6 +108,13 @@ async fn a_late_reader_gets_a_refusal_however_much_it_sends() {
 }
 
 #[tokio::test]
+async fn a_late_reader_cannot_go_on_with_an_aborted_upload() {
+    let (address, ..) = start().await;
+    let mut socket = begin(address, "/abort", UPLOAD_BYTES).await;
+    assert!(timeout(TRANSFER_DEADLINE, socket.write_all(&upload())).await.unwrap().is_err());
+}
+
+#[tokio::test]
 async fn a_refused_client_is_not_asked_for_its_body() {
     let (address, ..) = start().await;
     let mut socket = TcpStream::connect(address).await.unwrap();
