@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Causes the events of docs/guides/failures.md in the cluster of three-machines.sh, and runs their commands as printed.
+# Causes the events of failures.md and growing.md in the cluster of three-machines.sh, and runs their commands as printed.
 # After each one, all content must be readable, and the cluster well. `make chaos` goes through all of them.
 # PINFOLD_EVENTS selects events by name. The first must be system_disk, and some need the events before them.
 runbook=docs/guides/failures.md
@@ -7,7 +7,8 @@ runbook=docs/guides/failures.md
 
 # Runs the blocks between the heading $1 and the next heading. $2 is the answer to every question.
 follow() {
-  awk -v heading="$1" '/^##+ / { is_wanted = substr($0, length($1) + 2) == heading } is_wanted' "$runbook" > "$work/section"
+  awk -v heading="$1" 'FNR == 1 || /^##+ / { is_wanted = substr($0, length($1) + 2) == heading } is_wanted' \
+    "$runbook" docs/guides/growing.md > "$work/section"
   read_blocks "$work/section" "${2:-y}"
   [ -n "$(ls "$work/blocks")" ] || fail "the runbook has no commands under \"$1\""
   run_blocks
@@ -200,7 +201,7 @@ add_to_third() {
 
 second_disk() {
   mount_new_disk disk2
-  follow "A machine gets a second disk"
+  follow "Add a disk"
   sees_disk disk2 working
   add_to_third 1
   [ -n "$(on third find /srv/pinfold/disk2/ipfs/packs -type f)" ] || fail "the new disk gets no content"
@@ -237,7 +238,7 @@ removed_disk() {
   on third umount /srv/pinfold/disk2
   check_cluster
   mount_new_disk disk2
-  follow "A machine gets a second disk"
+  follow "Add a disk"
   add_to_third 2
   on third umount --lazy /srv/pinfold/disk2
   sees_disk disk2 absent
