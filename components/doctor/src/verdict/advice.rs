@@ -23,6 +23,8 @@ pub fn complete(facts: &Facts, verdict: &mut Verdict) {
     let with_garbage: Vec<PeerId> = manual.filter_map(|(_, finding)| finding.peer).collect();
     let inherited = verdict.findings.iter().map(|(_, finding)| finding).filter(|finding| finding.kind == INHERITED);
     let inherited: Vec<Finding> = inherited.cloned().collect();
+    let has_leader =
+        verdict.findings.iter().all(|(_, finding)| finding.kind != "no-leader" || finding.peer != Some(facts.own.peer));
     for (_, finding) in &mut verdict.findings {
         let Some(peer) = finding.peer else { continue };
         let is_alert = |subject: &str| finding.kind == alerts::KIND && finding.subject == subject;
@@ -35,13 +37,13 @@ pub fn complete(facts: &Facts, verdict: &mut Verdict) {
             finding.action = if is_maintained.contains(&peer) {
                 format!("Start {} before its maintenance ends.", facts.own.name_of(&peer))
             } else {
-                for_silent_peer(facts, peer)
+                for_silent_peer(facts, peer, has_leader)
             };
         }
     }
 }
 
-fn for_silent_peer(facts: &Facts, peer: PeerId) -> String {
+fn for_silent_peer(facts: &Facts, peer: PeerId, has_leader: bool) -> String {
     let own = &facts.own;
     let name = own.name_of(&peer);
     let start = format!("Start {name}, or run `ctl doctor` there.");
@@ -60,6 +62,10 @@ fn for_silent_peer(facts: &Facts, peer: PeerId) -> String {
             "{start} Without a majority, no peer can be replaced or removed. If the missing peers are gone for good, stop \
              all others, and run `{recover}` on one that stores content."
         );
+    }
+    // Another voter may have failed too, which the monitor notices later.
+    if !has_leader {
+        return start;
     }
 
     let argument = own.argument_for(&peer);

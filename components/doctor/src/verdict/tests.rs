@@ -478,6 +478,8 @@ fn the_advice_about_a_silent_peer_names_only_commands_that_can_work() {
     assert!(advice(&|facts| facts.own.peerset.peers[2].name = "oslo".to_owned()).contains("--replace 1"));
     let without_majority = advice(&|facts| facts.silence(2));
     assert!(without_majority.contains("state recover") && !without_majority.contains("ctl peers"));
+    let without_leader = advice(&|facts| facts.become_unready("no leader: waiting for a majority of the peers"));
+    assert_eq!(without_leader, "Start oslo, or run `ctl doctor` there.");
     assert!(!advice(&|facts| facts.min_copies = 3).contains("peers rm"));
     let with_only_copies = advice(&|facts| (facts.counted().lost, facts.counted().lost_cids) = (1, cids()));
     assert!(with_only_copies.contains("data disk") && !with_only_copies.contains("peers rm"));
