@@ -100,7 +100,7 @@ impl Model {
             Operation::TakeAway => self.away = Some(step.peer),
             Operation::Rejoin => self.away = None,
             Operation::AwaitCleanup => self.garbage.append(&mut self.failed),
-            Operation::Rebuild => self.rescued = &self.garbage | &self.failed,
+            Operation::Rebuild => self.rebuild(),
             Operation::AddPartly { .. }
             | Operation::PinMissing { .. }
             | Operation::DeployStale { .. }
@@ -373,6 +373,12 @@ impl Model {
             self.garbage.clone_from(&self.rescued);
             self.failed.clear();
         }
+    }
+
+    fn rebuild(&mut self) {
+        let kept = self.keepers().map(|(content, _)| content).filter(|content| content.mode == Mode::Direct);
+        let found = kept.chain(&self.garbage | &self.failed);
+        self.rescued = found.map(|content| content.file.whole()).collect();
     }
 
     fn remove_block(&mut self, file: File) {

@@ -110,7 +110,8 @@ pub struct Model {
     pub failed: BTreeSet<Content>,
     /// Those that have ever failed without being private.
     pub failed_in_public: BTreeSet<Content>,
-    /// Garbage that a rebuild has found. It may belong to any pin, so it stays while one is unfinished.
+    /// Garbage that a rebuild has found, and what arrives later below a block that it has found. It may belong to any
+    /// pin, so it stays while one is unfinished.
     pub rescued: BTreeSet<Content>,
     pub content_backup: Option<Pinset>,
     pub pinset_backup: Option<Box<Model>>,
@@ -211,7 +212,7 @@ impl Model {
     }
 
     /// Everything that may keep blocks, with the most copies that it may have.
-    fn keepers(&self) -> impl Iterator<Item = (Content, u64)> {
+    pub fn keepers(&self) -> impl Iterator<Item = (Content, u64)> {
         let requests = self.requests().map(|(key, request)| (key.content(&request), request.copies));
         let uploads = self.uploads.iter().map(|((_, content), upload)| (*content, *upload.copies.end()));
         let failed = self.failed.iter().map(|content| (*content, self.setup.peers as u64));
