@@ -1,9 +1,10 @@
 //! Asks whether a cluster can keep content private, and waits until its peers obey.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pinfold_base::{Cid, Code, Error};
 use pinfold_proto::api::{CheckPrivacyRequest, PrivacyReport};
+use tokio::time::Instant;
 
 use crate::{Client, Failure, Outcome};
 
@@ -37,25 +38,49 @@ impl Client {
     }
 
     async fn final_report(&self, request: CheckPrivacyRequest) -> Outcome<PrivacyReport> {
-        // The peer answers only after a while as long as others are at work.
-        let deadline = Instant::now() + MAX_WAIT_TIME;
-        loop {
-            let report = match self.pins().check_privacy(request.clone()).await {
-                Ok(report) => report.into_inner(),
+        let ask = || async {
+            match self.pins().check_privacy(request.clone()).await {
+                Ok(report) => Ok(report.into_inner()),
                 // Everything is public there.
-                Err(status) if status.code() == tonic::Code::Unimplemented => PrivacyReport::default(),
-                Err(status) => return Err(status.into()),
-            };
-            if report.working_peers.is_empty() {
-                return Ok(report);
+                Err(status) if status.code() == tonic::Code::Unimplemented => Ok(PrivacyReport::default()),
+                Err(status) => Err(status.into()),
             }
-            if Instant::now() >= deadline {
-                let peers = report.working_peers.join(", ");
-                return Err(Failure::Api(Error::unavailable(format!(
-                    "the change of privacy is recorded, but these peers are still changing blocks: {peers}; \
-                     repeat the request to wait again"
-                ))));
-            }
+        };
+        until_all_obey(ask).await
+    }
+}
+
+/// Needs no pause, because the peer answers only after a while as long as others are at work.
+async fn until_all_obey<F: Future<Output = Outcome<PrivacyReport>>>(ask: impl Fn() -> F) -> Outcome<PrivacyReport> {
+    let deadline = Instant::now() + MAX_WAIT_TIME;
+    loop {
+        let report = ask().await?;
+        if report.working_peers.is_empty() {
+            return Ok(report);
         }
+        if Instant::now() >= deadline {
+            let peers = report.working_peers.join(", ");
+            return Err(Failure::Api(Error::unavailable(format!(
+                "the change of privacy is recorded, but these peers are still changing blocks: {peers}; \
+                 repeat the request to wait again"
+            ))));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_a_peer_that_never_obeys_ends_with_its_name() {
+        let ask = || async {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            Ok(PrivacyReport { working_peers: vec!["oslo".to_owned()], ..PrivacyReport::default() })
+        };
+
+        let outcome = tokio::time::timeout(2 * MAX_WAIT_TIME, until_all_obey(ask)).await.expect("the wait ends");
+
+        assert!(matches!(outcome, Err(Failure::Api(error)) if error.message.contains("oslo")));
     }
 }
