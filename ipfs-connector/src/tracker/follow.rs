@@ -268,7 +268,8 @@ impl Follower {
             .iter()
             .map(|pin| Change::Put(PinsetEntry::for_role(pin, PeerBytes::of(&own), self.is_witness)))
             .collect();
-        let changed_rows = self.store.follow(changes, None, ChangeOrigin::Comparison).await?;
+        let origin = if comparison.lineage_changed { ChangeOrigin::Replacement } else { ChangeOrigin::Comparison };
+        let changed_rows = self.store.follow(changes, None, origin).await?;
         self.queue.rows_changed(changed_rows).await;
         let through = (!page.last.is_empty()).then_some(page.last);
         let mut after = std::mem::take(&mut comparison.after);

@@ -49,7 +49,7 @@ pub enum Ownership {
     /// The CID was already pinned on the node when this peer wanted to pin it.
     Foreign,
     /// The owner is unknown, because the folder `tracker/` was lost or the IPFS node was replaced, or the pinset has
-    /// lost a user who had this pin. The CID is unpinned only with an operator's approval.
+    /// lost a request for this pin. The CID is unpinned only with an operator's approval.
     Adopted,
     /// An earlier peer created the pin: IPFS Cluster before a migration, or the peer whose data disk this one has adopted.
     /// The ownership becomes `Claimed` when the node has confirmed the pin.

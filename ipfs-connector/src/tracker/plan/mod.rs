@@ -6,3 +6,4 @@ pub mod item;
 pub mod listing;
 pub mod operation;
 pub mod reconcile;
+mod weakening;

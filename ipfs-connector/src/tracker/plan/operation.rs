@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use pinfold_common::backoff::Backoff;
 use pinfold_common::model::pin::PinMode;
-use pinfold_common::model::requests::Requests;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{self, Reason};
-use prost::Message as _;
 
 use super::item::{Assignment, Fetched, HoldReason, Item, Operation, Ownership, PinsetEntry};
+use super::weakening::weakens_by_mistake;
 
 /// Maximum back-off after a failure caused by the node, such as a full disk or a timeout. The maximum is short, so that
 /// pins are retried soon after the node has recovered.
@@ -44,6 +43,8 @@ pub struct Rules {
     pub queue_has_capacity: bool,
     /// Whether a full comparison with the pinset is running. New unpin operations stay on hold until it ends.
     pub comparing: bool,
+    /// Whether that comparison is the first one with a pinset that was imported or restored.
+    pub is_pinset_replaced: bool,
 }
 
 impl Rules {
@@ -70,9 +71,9 @@ pub fn apply_entry(existing: Option<&Item>, entry: PinsetEntry, rules: &Rules) -
     }) {
         return None;
     }
-    let takes_held_pin = existing.is_some_and(|item| weakens_held_pin(item, &entry));
+    let needs_approval = existing.is_some_and(|item| weakens_by_mistake(item, &entry, rules));
     let mut item = existing.cloned().unwrap_or_else(|| new_item(entry.cid));
-    if takes_held_pin {
+    if needs_approval {
         item.ownership = Ownership::Adopted;
     }
     let created_s = entry.created_s;
@@ -92,24 +93,6 @@ pub fn apply_entry(existing: Option<&Item>, entry: PinsetEntry, rules: &Rules) -
         Assignment::Removed => unpin_if_claimed(&mut item, TrackerStatus::UnpinQueued, rules),
     }
     Some(item)
-}
-
-/// Whether a pin that waits for approval comes back without one of its owners, or with only its root. The new requests must
-/// not be able to end it.
-fn weakens_held_pin(item: &Item, entry: &PinsetEntry) -> bool {
-    if item.hold != Some(HoldReason::Guarded) || item.ownership != Ownership::Claimed {
-        return false;
-    }
-    if item.mode == PinMode::Recursive && entry.mode == PinMode::Direct {
-        return true;
-    }
-    // `Pin::owners` lists neither pin objects nor the only request of a pin from before the first user.
-    let requests = |pin: &[u8]| Requests::without_labels(&types::Pin::decode(pin).unwrap_or_default()).0;
-    let staying = requests(&entry.pin);
-    requests(&item.pin).iter().any(|held| {
-        let mut of_same_owner = staying.iter().filter(|other| other.owner.payer() == held.owner.payer());
-        !of_same_owner.any(|other| held.is_direct() || !other.is_direct())
-    })
 }
 
 /// Applies the removal of a CID from the pinset. `index` is the log index of the removal. If the returned item
@@ -210,7 +193,8 @@ fn unpin_if_claimed(item: &mut Item, settled: TrackerStatus, rules: &Rules) {
             finish_work(item, settled);
         }
         Ownership::Adopted => {
-            hold_unpin(item, settled, "it is unknown whether Pinfold made this pin", rules);
+            let why = "it is unknown whether Pinfold made this pin, or a restore has lost a request for it";
+            hold_unpin(item, settled, why, rules);
         }
         // An earlier peer created this pin, but according to the pinset, this peer does not need it. Keep the
         // copy until an operator decides. It may be the only one, because the pinset may be outdated, or the other

@@ -8,11 +8,6 @@ use pinfold_common::model::status::TrackerStatus;
 use super::item::{Assignment, Item, Operation, Ownership};
 use super::listing::Listing;
 
-/// Maximum number of pins that may be removed without approval after a suspicious comparison with the pinset.
-pub const GUARD_ITEMS: u64 = 1_000;
-/// Maximum share of pins, in percent, that may be removed without approval after a suspicious comparison.
-pub const GUARD_PERCENT: u64 = 5;
-
 /// Reasons to distrust the result of a comparison with the pinset. Without such a reason, pins are removed without
 /// approval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,12 +44,12 @@ pub enum GuardDecision {
     Hold(String),
 }
 
-/// Decides whether an operator must approve a mass unpin. `pinned` is the number of pins on this peer, and `unpins` is
+/// Decides whether an operator must approve the unpins. `pinned` is the number of pins on this peer, and `unpins` is
 /// how many of them are missing from the pinset.
 pub fn mass_unpin_guard(unpins: u64, pinned: u64, anomalies: Anomalies) -> GuardDecision {
     let Some(why) = anomalies.describe() else { return GuardDecision::Release };
-    let too_many = unpins > GUARD_ITEMS || unpins.saturating_mul(100) > pinned.saturating_mul(GUARD_PERCENT);
-    if unpins == 0 || !(too_many || anomalies.has_rejoined) {
+    // One pin may be a whole archive.
+    if unpins == 0 {
         return GuardDecision::Release;
     }
     GuardDecision::Hold(format!(
@@ -132,19 +127,16 @@ mod tests {
     use crate::tracker::plan::item::Fetched;
 
     #[test]
-    fn guard_triggers_above_its_limits_after_a_suspicious_comparison() {
+    fn guard_holds_every_unpin_after_a_suspicious_comparison() {
         let restored = Anomalies { lineage_changed: true, ..Anomalies::default() };
         assert_eq!(mass_unpin_guard(1_000_000, 1_000_000, Anomalies::default()), GuardDecision::Release);
         assert_eq!(mass_unpin_guard(0, 0, restored), GuardDecision::Release);
-        assert_eq!(mass_unpin_guard(5, 100, restored), GuardDecision::Release);
-        assert!(matches!(mass_unpin_guard(6, 100, restored), GuardDecision::Hold(_)));
-        assert_eq!(mass_unpin_guard(1_000, 1_000_000, restored), GuardDecision::Release);
-        assert!(matches!(mass_unpin_guard(1_001, 1_000_000, restored), GuardDecision::Hold(_)));
         for anomalies in [
+            restored,
             Anomalies { pinset_empty: true, ..Anomalies::default() },
             Anomalies { tracker_rebuilt: true, ..Anomalies::default() },
         ] {
-            assert!(matches!(mass_unpin_guard(10, 10, anomalies), GuardDecision::Hold(_)));
+            assert!(matches!(mass_unpin_guard(1, 1_000_000, anomalies), GuardDecision::Hold(_)));
         }
     }
 

@@ -29,6 +29,7 @@ fn item(number: u32) -> Item {
         max_attempts: 0,
         queue_has_capacity: true,
         comparing: false,
+        is_pinset_replaced: false,
     };
     Item { id: i64::from(number), ..apply_entry(None, PinsetEntry::of(&pin, &b"own".to_vec().into()), &rules).unwrap() }
 }

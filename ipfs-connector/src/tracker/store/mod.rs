@@ -95,6 +95,8 @@ pub enum ChangeOrigin {
     /// A full comparison with the pinset. Rows are replaced regardless of their revision. Unpin operations stay on hold
     /// until the comparison ends.
     Comparison,
+    /// A comparison with a pinset that was imported or restored.
+    Replacement,
 }
 
 /// The columns of an [`Item`] that tell why its copy is not complete.
@@ -512,6 +514,7 @@ fn rules(policy: &Policy, counts: &Counts) -> Rules {
         max_attempts: policy.max_attempts,
         queue_has_capacity: counts.of(TrackerStatus::PinQueued) < policy.max_queued_pins,
         comparing: false,
+        is_pinset_replaced: false,
     }
 }
 

@@ -330,7 +330,8 @@ impl Writer {
         let mut existing: HashMap<CidBytes, Item> = found.into_iter().map(|item| (item.cid.clone(), item)).collect();
         let mut row_changes: Vec<RowChange> = Vec::with_capacity(changes.len());
         let mut positions: HashMap<CidBytes, usize> = HashMap::with_capacity(changes.len());
-        let mut rules = self.rules(origin == ChangeOrigin::Comparison);
+        let mut rules = self.rules(origin != ChangeOrigin::Log);
+        rules.is_pinset_replaced = origin == ChangeOrigin::Replacement;
         let mut queued = 0_i64;
         for (cid, change) in cids.into_iter().zip(changes) {
             rules.queue_has_capacity = self.has_queue_capacity(queued);

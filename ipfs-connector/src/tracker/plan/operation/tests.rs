@@ -40,6 +40,7 @@ fn rules() -> Rules {
         max_attempts: 0,
         queue_has_capacity: true,
         comparing: false,
+        is_pinset_replaced: false,
     }
 }
 
@@ -379,4 +380,35 @@ fn a_guarded_unpin_keeps_its_reason_when_the_cid_is_pinned_elsewhere() {
         PinsetEntry { assignment: Assignment::Remote, ..PinsetEntry::of(&pin(3, &[OWN], &[]), &OWN.into()) };
     let after = apply_entry(Some(&held), elsewhere, &rules()).unwrap();
     assert_eq!((after.hold, after.error), (held.hold, held.error));
+}
+
+#[test]
+fn a_restored_pin_that_asks_for_less_ends_only_with_approval() {
+    let of = |owners: &[&str], max_depth: i32, expire_at_seconds: i64, revision: u64| {
+        let mut pin = pin(revision, &[OWN], &[]);
+        pin.owners = owners.iter().map(|owner| (*owner).to_owned()).collect();
+        pin.max_depth = max_depth;
+        pin.options.get_or_insert_default().expire_at_seconds = expire_at_seconds;
+        PinsetEntry::of(&pin, &OWN.into())
+    };
+    let known = Item { pin: of(&["ann", "bob"], -1, 5_000, 9).pin, ..pinned() };
+    let found_on_disk = Item { pin: Vec::new(), ..inherit(&queued()) };
+    let comparing = Rules { comparing: true, ..rules() };
+    let restored = Rules { is_pinset_replaced: true, ..comparing };
+
+    for (item, entry, is_weaker) in [
+        (&known, of(&["ann", "bob"], -1, 5_000, 2), false),
+        (&known, of(&["ann", "bob", "eve"], -1, 0, 2), false),
+        (&known, of(&["ann"], -1, 5_000, 2), true),
+        (&known, of(&["ann", "bob"], 0, 5_000, 2), true),
+        (&known, of(&["ann", "bob"], -1, 4_000, 2), true),
+        (&found_on_disk, of(&["ann"], -1, 4_000, 2), false),
+        (&found_on_disk, of(&["ann"], -1, 1_000, 2), true),
+        (&found_on_disk, of(&["ann"], 0, 0, 2), true),
+    ] {
+        let after = apply_entry(Some(item), entry.clone(), &restored).unwrap();
+        assert_eq!(apply_removal(&after, 3, &rules()).hold.is_some(), is_weaker, "{item:?} becomes {entry:?}");
+    }
+    let changed_by_user = apply_entry(Some(&known), of(&["ann"], 0, 4_000, 10), &comparing).unwrap();
+    assert_eq!(changed_by_user.ownership, Ownership::Claimed);
 }
