@@ -27,7 +27,7 @@ use crate::error::Result;
 use crate::hold_table::record_of;
 use crate::node::{IpfsNode, NodeError};
 use crate::tracker::owned;
-use crate::tracker::plan::item::{Item, UNFINISHED};
+use crate::tracker::plan::item::{Item, Ownership, UNFINISHED};
 
 /// With Kubo, a listing ends after this many blocks, because they are remembered in memory.
 const MAX_KUBO_BLOCKS: usize = 1_000_000;
@@ -129,17 +129,32 @@ impl Holds {
         let was_private = user.is_none()
             && (node.store().has_removed_private(cid).await?
                 || (request.for_consent && node.store().was_released_in_private(cid).await?));
-        // A restore leaves no record of the pins that it loses.
-        let is_lost_private =
-            |item: &Item| owned::is_held_for(item, user) && !item.pin.is_empty() && item.exposure() != Exposure::All;
-        let was_private =
-            was_private || !owned::select(&self.tracker, holders.pins(), is_lost_private).await?.is_empty();
+        let was_private = was_private || self.has_lost_private(node, holders.pins(), user).await?;
         Ok(KeepersReply {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
             was_private,
             is_unsure: node.store().may_lack_holders(cid).await? && self.has_unfinished_pin().await?,
         })
+    }
+
+    /// Whether one of these pins is private, and a restore has lost its request, which may have been this user's.
+    async fn has_lost_private(&self, node: &EmbeddedNode, pins: Vec<Cid>, user: Option<&str>) -> Result<bool> {
+        let is_private =
+            |item: &Item| owned::is_held_for(item, user) && !item.pin.is_empty() && item.exposure() != Exposure::All;
+        if !owned::select(&self.tracker, pins.clone(), is_private).await?.is_empty() {
+            return Ok(true);
+        }
+
+        // Only the node knows the privacy of a pin on an adopted disk, or of one whose row a direct pin has taken.
+        let has_no_request =
+            |item: &Item| item.pin.is_empty() || (item.ownership == Ownership::Adopted && item.has_direct_pin());
+        for cid in owned::select(&self.tracker, pins, has_no_request).await? {
+            if node.store().pin(&cid).await?.is_some_and(|pin| pin.exposure != Exposure::All) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Once all pins are complete again, the index knows which of them need a block.

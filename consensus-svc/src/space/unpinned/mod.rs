@@ -34,7 +34,7 @@ use crate::allocation::Allocator;
 use crate::cluster::changes::group_by_size;
 use crate::cluster::{Cluster, Origin, Retry, unreadable};
 use crate::pinset::unpinned::removed_accounts;
-use crate::pinset::versions;
+use crate::pinset::{privacy, versions};
 use crate::space::limits::{account, cancelled_upload};
 
 /// Number of roots of each record in a list for people.
@@ -66,6 +66,9 @@ pub async fn decide(cluster: &Cluster, allocator: &Allocator, call: DecideCall, 
                 commit(cluster, term, ends.collect(), 0).await?;
             }
             Call::Displace(call) => displacing::displace(cluster, allocator, term, call).await?,
+            Call::ReportPrivate(_) => {
+                cluster.propose(term, Kind::Setting(privacy::mark_of_use())).await?;
+            }
         }
         Ok(DecideReply { reply })
     };
