@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use ipfs_unixfs::Verified;
+use ipfs_unixfs::{Verified, is_leaf};
 use pinfold_common::content_address::other_version;
 use pinfold_common::ids::Cid;
 use pinfold_common::model::names::pinned;
@@ -214,7 +214,18 @@ impl Operations {
     /// one. Fails if only peers that do not answer can tell.
     pub(super) async fn is_within_private(&self, requester: Option<&Requester>, cid: &Cid) -> Result<bool> {
         let call = keepers_call(requester, cid);
-        Ok(self.has_keepers(requester, cid, &call).await? && !self.has_public_keepers(call).await)
+        if !self.has_keepers(requester, cid, &call).await? {
+            return Ok(false);
+        }
+        if !self.has_public_keepers(call.clone()).await {
+            return Ok(true);
+        }
+
+        // A public direct pin does not publish what its block links to.
+        let of_whole = KeepersCall { for_consent: true, ..call };
+        Ok(!is_leaf(cid)
+            && !self.has_public_keepers(of_whole.clone()).await
+            && self.has_keepers(requester, cid, &of_whole).await?)
     }
 
     async fn has_public_keepers(&self, call: KeepersCall) -> bool {
