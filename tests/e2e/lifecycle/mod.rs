@@ -5,6 +5,7 @@ mod advice;
 mod founding;
 mod local_peer;
 mod replacing;
+mod restoring;
 mod returning;
 mod several_disks;
 

@@ -1,0 +1,311 @@
+//! What becomes of the content that a restored pinset lacks, or asks less of.
+
+use pinfold_common::security::tls::ServiceKind;
+use pinfold_test_http::Request;
+use pinfold_test_support::wait::{eventually, progress};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
+use pinfold_tests::stored;
+
+use super::{Machine, copy_folder, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_ready};
+
+/// Returns the ID of a new state backup of the first peer.
+async fn save_pinset(cluster: &TestCluster) -> String {
+    let created = cluster.ctl_prints(0, &["backup", "create"]).await;
+    created.split(" | ").next().unwrap().to_owned()
+}
+
+async fn restore_pinset(cluster: &TestCluster, backup: &str) {
+    cluster.peer(0).stop().await;
+    restore_and_start(cluster, backup).await;
+}
+
+/// The first peer loses its state, and keeps its keys, its saved pinsets and its data disk.
+async fn restore_on_new_machine(cluster: &TestCluster, backup: &str) {
+    let peer = cluster.peer(0);
+    peer.stop().await;
+    for state in ["raft", "tracker", "gateway", "monitor"] {
+        std::fs::remove_dir_all(peer.folder.join(state)).unwrap();
+    }
+    std::fs::remove_file(peer.folder.join("member.json")).unwrap();
+    restore_and_start(cluster, backup).await;
+}
+
+async fn restore_and_start(cluster: &TestCluster, backup: &str) {
+    let peer = cluster.peer(0);
+    ctl_prints(&peer.folder, &["backup", "restore", "--force", backup]).await;
+    peer.resume().await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_becomes_private_hides_the_version_that_a_restore_has_lost() {
+    let cluster = start(1).await;
+    let first = &cluster.peer(0).folder;
+    ctl_prints(first, &["files", "mkdir", "--public", "album/first"]).await;
+    let backup = save_pinset(&cluster).await;
+    let edited = ctl_prints(first, &["files", "mkdir", "album/second"]).await;
+    let lost = edited.split_whitespace().find(|word| word.starts_with("bafy")).unwrap();
+    crate::pinning::settled(&cluster, 0, lost, 1).await;
+    restore_pinset(&cluster, &backup).await;
+    wait_for_text(first, &["approve"], lost).await;
+
+    ctl_prints(first, &["name", "set", "--private", "album"]).await;
+
+    let gateway = cluster.port(0, "ipfs.gateway");
+    let status = async || Request::line(&format!("GET /ipfs/{lost}?format=raw")).send(&gateway).await.unwrap().status;
+    eventually("the refusal", || async { progress(status().await) == 404 }).await;
+}
+
+/// Adds a file of two blocks. Returns the CID and the content.
+async fn add_file(cluster: &TestCluster, options: &[&str]) -> (String, Vec<u8>) {
+    let local = tempfile::tempdir().unwrap();
+    let path = local.path().join("file");
+    let content = stored::file(&[1, 2]);
+    std::fs::write(&path, &content).unwrap();
+    let add = [&["add", "-Q", "--wait", path.to_str().unwrap()], options, &stored::PIECE_ARGUMENTS[..]].concat();
+    let added = ctl_prints(&cluster.peer(0).folder, &add).await;
+    let cid = added.split_whitespace().find(|word| word.starts_with("bafy") || word.starts_with("Qm")).unwrap();
+    (cid.to_owned(), content)
+}
+
+/// Adds a file, and restores an earlier pinset. Returns the CID and the content.
+async fn lose_by_restore(cluster: &TestCluster, privacy: &str) -> (String, Vec<u8>) {
+    let backup = save_pinset(cluster).await;
+    let (lost, content) = add_file(cluster, &[privacy]).await;
+    restore_pinset(cluster, &backup).await;
+    wait_for_text(&cluster.peer(0).folder, &["approve"], &lost).await;
+    (lost, content)
+}
+
+/// Removes a pin of the file from [`add_file`], and checks that its blocks wait for an approval.
+async fn assert_removal_is_held(cluster: &TestCluster, cid: &str) {
+    let first = &cluster.peer(0).folder;
+    ctl_prints(first, &["pin", "rm", "--no-status", cid]).await;
+    wait_for_text(first, &["approve"], cid).await;
+    ctl_prints(first, &["ipfs", "gc"]).await;
+    assert_eq!(stored::intact(cluster.peer(0), &[1, 2]), [1, 2]);
+}
+
+async fn is_listed_as_private(cluster: &TestCluster, cid: &str) -> bool {
+    ctl_prints(&cluster.peer(0).folder, &["pin", "ls", cid]).await.to_lowercase().contains("private")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_lost_pin_among_many_waits_for_approval() {
+    let cluster = start(1).await;
+    for piece in 10..31 {
+        upload_to(&cluster, &[0], piece).await;
+    }
+
+    lose_by_restore(&cluster, "--public").await;
+
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    assert_eq!(stored::intact(cluster.peer(0), &[1, 2]), [1, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_that_is_direct_again_keeps_its_other_blocks() {
+    let cluster = start(1).await;
+    let (cid, _) = add_file(&cluster, &[]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &cid]).await;
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--mode=direct", &cid]).await;
+    let backup = save_pinset(&cluster).await;
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--mode=recursive", &cid]).await;
+
+    restore_pinset(&cluster, &backup).await;
+
+    crate::pinning::settled(&cluster, 0, &cid, 1).await;
+    assert_removal_is_held(&cluster, &cid).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_that_expires_again_is_not_deleted_without_approval() {
+    let cluster = start(1).await;
+    let (cid, _) = add_file(&cluster, &["--expire-in=1h"]).await;
+    let backup = save_pinset(&cluster).await;
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--expire-in=never", &cid]).await;
+
+    restore_pinset(&cluster, &backup).await;
+
+    crate::pinning::settled(&cluster, 0, &cid, 1).await;
+    assert_removal_is_held(&cluster, &cid).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_direct_pin_does_not_end_a_held_pin_on_the_disk_of_a_lost_machine() {
+    let cluster = start(1).await;
+    let backup = save_pinset(&cluster).await;
+    let (lost, _) = add_file(&cluster, &[]).await;
+    restore_on_new_machine(&cluster, &backup).await;
+    wait_for_text(&cluster.peer(0).folder, &["approve"], &lost).await;
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--mode=direct", &lost]).await;
+
+    assert_removal_is_held(&cluster, &lost).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_pin_on_the_disk_of_a_lost_machine_is_private_when_it_is_pinned_again() {
+    let cluster = start(1).await;
+    let backup = save_pinset(&cluster).await;
+    let (lost, _) = add_file(&cluster, &["--private"]).await;
+    restore_on_new_machine(&cluster, &backup).await;
+    wait_for_text(&cluster.peer(0).folder, &["approve"], &lost).await;
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &lost]).await;
+
+    assert!(is_listed_as_private(&cluster, &lost).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_public_pin_on_the_disk_of_a_lost_machine_is_public_when_it_is_pinned_again() {
+    let cluster = start(1).await;
+    let backup = save_pinset(&cluster).await;
+    let (lost, _) = add_file(&cluster, &[]).await;
+    restore_on_new_machine(&cluster, &backup).await;
+    wait_for_text(&cluster.peer(0).folder, &["approve"], &lost).await;
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &lost]).await;
+
+    assert!(!is_listed_as_private(&cluster, &lost).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_public_root_of_a_lost_private_pin_does_not_make_the_next_pin_public() {
+    for is_root_removed in [false, true] {
+        let cluster = start(1).await;
+        let (lost, content) = lose_by_restore(&cluster, "--private").await;
+        let cluster = crate::users::with_users(cluster).await;
+        let first = &cluster.peer(0).folder;
+        let as_user = async |login: &str, arguments: &[&str]| {
+            ctl_prints(first, &[&["--basic-auth", login], arguments, &[lost.as_str()]].concat()).await;
+        };
+        as_user("bob:bob-password", &["pin", "add", "--wait", "--public", "--mode=direct"]).await;
+        if is_root_removed {
+            as_user("bob:bob-password", &["pin", "rm", "--no-status"]).await;
+            wait_for_text(first, &["approve"], &lost).await;
+        }
+
+        as_user("eve:eve-password", &["pin", "add", "--wait"]).await;
+
+        let gateway = cluster.port(0, "ipfs.gateway");
+        let reply = Request::line(&format!("GET /ipfs/{lost}")).send(&gateway).await;
+        assert!(!reply.is_ok_and(|reply| reply.body == content), "{is_root_removed}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_pin_that_a_restore_has_lost_is_private_when_it_is_pinned_again() {
+    let cluster = start(1).await;
+    let (lost, _) = lose_by_restore(&cluster, "--private").await;
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &lost]).await;
+
+    assert!(is_listed_as_private(&cluster, &lost).await);
+    let request = Request::line(&format!("GET /ipfs/{lost}?format=raw"));
+    assert_eq!(request.send(&cluster.port(0, "ipfs.gateway")).await.unwrap().status, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_direct_pin_neither_ends_nor_publishes_the_rest_of_a_pin_that_a_restore_has_lost() {
+    let cluster = start(1).await;
+    let (lost, content) = lose_by_restore(&cluster, "--public").await;
+    let gateway = cluster.port(0, "ipfs.gateway");
+    let request = || Request::line(&format!("GET /ipfs/{lost}"));
+    let is_whole = async || request().send(&gateway).await.is_ok_and(|reply| reply.body == content);
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--mode=direct", &lost]).await;
+    eventually("the refusal", || async { !is_whole().await }).await;
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--public", "--mode=recursive", &lost]).await;
+    eventually("the whole file", || async { is_whole().await }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_direct_pin_shows_only_the_root_of_a_private_pin_that_a_restore_has_lost() {
+    let cluster = start(1).await;
+    let (lost, content) = lose_by_restore(&cluster, "--private").await;
+    let cluster = crate::users::with_users(cluster).await;
+    let first = &cluster.peer(0).folder;
+    let gateway = cluster.port(0, "ipfs.gateway");
+    let get = async |query: &str| Request::line(&format!("GET /ipfs/{lost}{query}")).send(&gateway).await;
+    let is_whole = async || get("").await.is_ok_and(|reply| reply.body == content);
+    let pin = ["--basic-auth", "bob:bob-password", "pin", "add", "--wait", "--public", &lost];
+
+    ctl_prints(first, &[&pin[..], &["--mode=direct"]].concat()).await;
+    eventually("the root", || async { progress(get("?format=raw").await.unwrap().status) == 200 }).await;
+    assert!(!is_whole().await);
+
+    ctl_prints(first, &[&pin[..], &["--mode=recursive"]].concat()).await;
+    eventually("the whole file", || async { is_whole().await }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_purge_of_one_user_spares_what_a_restore_has_lost_on_a_peer_that_rejoins() {
+    let cluster = start(2).await;
+    let (first, second) = (&cluster.peer(0).folder, &cluster.peer(1).folder);
+    let backup = save_pinset(&cluster).await;
+    let only = upload_to(&cluster, &[1], 1).await;
+    let unwanted = upload_to(&cluster, &[1], 2).await;
+    cluster.peer(1).stop().await;
+    restore_pinset(&cluster, &backup).await;
+    ctl_prints(second, &["rejoin", "--force", &invite(&cluster, &[]).await]).await;
+    cluster.peer(1).resume().await;
+    wait_for_text(first, &["approve"], "2 unpins").await;
+    wait_until_ready(second).await;
+    let cluster = crate::users::with_users(cluster).await;
+    let first = &cluster.peer(0).folder;
+
+    let holder = cluster.peer(0).peer_id.to_string();
+    let pin = ["pin", "add", "--no-status", "--mode=direct", "--replication=1", "--allocations", &holder];
+    for (login, cid) in [("bob:bob-password", &only), ("ann:ann-password", &unwanted)] {
+        ctl_prints(first, &[&["--basic-auth", login][..], &pin, &[cid.as_str()]].concat()).await;
+        ctl_prints(first, &["--basic-auth", login, "pin", "rm", "--no-status", "--purge", cid]).await;
+    }
+
+    let left = || stored::intact(cluster.peer(1), &[1, 2]);
+    eventually("the purge of the administrator", || async { !progress(left()).contains(&2) }).await;
+    assert_eq!(left(), [1]);
+    assert!(ctl_prints(first, &["approve"]).await.contains(&only));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_disk_of_a_restored_peer_belongs_to_the_restored_cluster() {
+    let cluster = start(1).await;
+    let peer = cluster.peer(0);
+    let cid = upload_to(&cluster, &[0], 1).await;
+    restore_pinset(&cluster, &save_pinset(&cluster).await).await;
+    let later = upload_to(&cluster, &[0], 2).await;
+    let disk = peer.folder.with_file_name("old-disk");
+    let connector = peer.service(ServiceKind::Connector).unwrap();
+    connector.stop().await;
+    copy_folder(&peer.folder.join("ipfs"), &disk);
+    connector.resume().await;
+    for removed in [&cid, &later] {
+        ctl_prints(&peer.folder, &["pin", "rm", "--no-status", removed]).await;
+    }
+
+    let new = Machine::init(&["--join", &invite(&cluster, &[]).await, "--data", disk.to_str().unwrap()]).await;
+    let _running = new.start();
+
+    wait_for_text(&peer.folder, &["approve"], "2 unpins").await;
+    let held = ctl_prints(&peer.folder, &["approve"]).await;
+    assert!(!held.contains("belong to another cluster"), "{held}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_can_become_private_while_it_lacks_peers() {
+    let cluster = start(2).await;
+    let first = &cluster.peer(0).folder;
+    let local = tempfile::tempdir().unwrap();
+    std::fs::write(local.path().join("photo"), "photo").unwrap();
+    ctl_prints(first, &["publish", "--replication=2", "album", local.path().to_str().unwrap()]).await;
+    let backup = save_pinset(&cluster).await;
+    cluster.peer(1).stop().await;
+    restore_pinset(&cluster, &backup).await;
+
+    let output = ctl_prints(first, &["name", "set", "--private", "album"]).await;
+
+    assert!(output.contains("It is private"), "{output}");
+}
