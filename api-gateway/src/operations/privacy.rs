@@ -96,6 +96,7 @@ pub fn status(viewer: &Viewer, pin: Option<&Pin>, info: GlobalPinInfo) -> Global
 
 /// A tenant does not learn which administrator has removed its request.
 pub fn removal(viewer: &Viewer, mut removal: Removal) -> Removal {
+    removal.owner_since_seconds = 0;
     let Some(tenant) = viewer.tenant() else { return removal };
     if pinfold_common::model::names::payer(&removal.user) != tenant {
         removal.user.clear();

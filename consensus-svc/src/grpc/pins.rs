@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use pinfold_common::Error;
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::identity;
+use pinfold_common::model::names::payer;
 use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::pins_server::Pins;
 use pinfold_proto::consensus::{
@@ -90,7 +92,13 @@ impl Pins for Services {
             return Err(Error::invalid("selection: missing").into());
         }
         self.wait_for_unless_stale(Consistency::Local, call.min_index).await?;
-        Ok(Response::new(self.cluster.state.removals(call, Timestamp::now().seconds).await.map_err(unreadable)?))
+        let mut reply = self.cluster.state.removals(call, Timestamp::now().seconds).await.map_err(unreadable)?;
+        let facts = self.cluster.state.facts();
+        for removal in &mut reply.removals {
+            let seconds = removal.time.unwrap_or_default().seconds;
+            removal.owner_since_seconds = identity::owned_since(&facts.accounts, payer(&removal.owner), seconds);
+        }
+        Ok(Response::new(reply))
     }
 
     async fn position(&self, request: Request<PositionCall>) -> Result<Response<Cursor>, Status> {

@@ -49,6 +49,7 @@ fn removal(pin: &Pin, request: Request, unpin: &Unpin, moment: Moment) -> Remova
         owner,
         for_objects,
         spares_others: unpin.spares_others,
+        owner_since_seconds: 0,
     }
 }
 

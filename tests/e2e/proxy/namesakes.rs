@@ -2,7 +2,10 @@
 
 use super::as_kubo::{Rpc, with_tenants};
 use crate::users::{ANN, BOB, as_ann, ctl};
+use pinfold_test_http::Part;
+use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::content;
 
 const AS_ANN: &str = "--basic-auth=ann:ann-password";
 
@@ -68,4 +71,20 @@ async fn a_removal_or_a_purge_leaves_the_removal_of_an_earlier_namesake() {
     assert!(restored.contains("second"), "{restored}");
     as_ann(&cluster, 0, &["pin", "restore", "--owner=bob", "--give-back=bob", &cids[1]], "").await;
     assert!(Rpc(&cluster, ANN).has(&cids[1]).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_spares_the_blocks_that_it_shares_with_the_removal_of_an_earlier_namesake() {
+    let cluster = with_tenants().await;
+    let (ann, bob) = (Rpc(&cluster, ANN), Rpc(&cluster, BOB));
+    let file = bob.add("", 1, 1000).await.unwrap();
+    replace_bob(&cluster).await;
+    let added = bob.send("add?wrap-with-directory=true", &[Part::file("f", &content::bytes(1, 1000))]).await;
+    let folder = added.lines::<serde_json::Value>().pop().unwrap()["Hash"].as_str().unwrap().to_owned();
+
+    ctl(&cluster, 0, &["--basic-auth=bob:bob-password", "pin", "rm", "--purge", &folder], "").await;
+
+    eventually("the purge", || async { !ann.has(&folder).await }).await;
+    as_ann(&cluster, 0, &["pin", "restore", "--wait", "--owner=bob", "--give-back=bob", &file], "").await;
+    assert!(ann.has(&file).await);
 }

@@ -22,7 +22,7 @@ use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Removal;
 
 use self::progress::Progress;
-use self::sparing::{Purge, Spared, groups};
+use self::sparing::{Purge, Spared, User, groups};
 use super::reclaim::collect;
 use super::{Collector, keeps};
 use crate::error::Result;
@@ -93,7 +93,9 @@ impl Purger {
         for trace in holds {
             for root in parse_cids(&trace.note) {
                 if self.node.pin_state(&root).await? == PinState::NotPinned {
-                    purges.push(Purge { root, index, user: Some(payer(&trace.user).to_owned()) });
+                    // A trace has only the name. If several users have had it, the removals of them all are spared.
+                    let user = User { name: payer(&trace.user).to_owned(), since_seconds: 0 };
+                    purges.push(Purge { root, index, user: Some(user) });
                 }
             }
         }

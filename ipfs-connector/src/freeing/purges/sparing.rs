@@ -13,17 +13,31 @@ pub struct Purge {
     /// The log index of the request.
     pub index: u64,
     /// The user who has purged the root. `None` stands for a purge that applies to all users.
-    pub user: Option<String>,
+    pub user: Option<User>,
+}
+
+/// A later user of the same name is another one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct User {
+    pub name: String,
+    /// See `Removal.owner_since_seconds`.
+    pub since_seconds: i64,
+}
+
+impl User {
+    fn of(removal: &Removal) -> User {
+        User { name: payer(&removal.owner).to_owned(), since_seconds: removal.owner_since_seconds }
+    }
 }
 
 impl Purge {
     pub fn new(root: Cid, purge: &Removal) -> Purge {
-        Purge { root, index: purge.index, user: purge.spares_others.then(|| payer(&purge.owner).to_owned()) }
+        Purge { root, index: purge.index, user: purge.spares_others.then(|| User::of(purge)) }
     }
 
     /// Returns how the purges of this user treat a removal, or `None` if this purge does not spare it.
     pub fn spare(&self, cid: Cid, removal: &Removal) -> Option<Spared> {
-        let is_of_other = self.user.as_ref().is_some_and(|user| payer(&removal.owner) != user);
+        let is_of_other = self.user.as_ref().is_some_and(|user| User::of(removal) != *user);
         let before_index = if is_of_other { u64::MAX } else { removal.index };
         let mode = PinMode::of_depth(removal.pin.as_ref()?.max_depth);
         (!removal.purged && self.index < before_index).then_some(Spared { cid, mode, before_index })
@@ -57,7 +71,7 @@ mod tests {
     }
 
     fn purge(index: u64, user: Option<&str>) -> Purge {
-        Purge { root: Cid::default(), index, user: user.map(str::to_owned) }
+        Purge { root: Cid::default(), index, user: user.map(|name| User::of(&removal(index, name))) }
     }
 
     #[test]
@@ -69,6 +83,8 @@ mod tests {
         assert!(spares(purge(5, Some("bob")), 6, "bob"));
         assert!(!spares(purge(5, Some("bob")), 4, "bob"));
         assert!(spares(purge(5, Some("bob")), 4, "eve"));
+        let of_namesake = Removal { owner_since_seconds: 1, ..removal(4, "bob") };
+        assert!(purge(5, Some("bob")).spare(Cid::default(), &of_namesake).is_some());
 
         let later_purge = Removal { purged: true, ..removal(6, "bob") };
         assert_eq!(purge(5, None).spare(Cid::default(), &later_purge), None);
