@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use ipfs_unixfs::{Verified, is_leaf};
+use ipfs_unixfs::{Verified, is_identity, is_leaf};
 use pinfold_common::content_address::other_version;
 use pinfold_common::ids::Cid;
 use pinfold_common::model::names::pinned;
@@ -232,9 +232,9 @@ impl Operations {
         keepers(&self.cluster, &KeepersCall { only_public: true, ..call }).await.exist()
     }
 
-    /// Removed private ones count too.
+    /// Removed private ones count too. No peer keeps a block for data that lies within its CID.
     async fn has_keepers(&self, requester: Option<&Requester>, cid: &Cid, call: &KeepersCall) -> Result<bool> {
-        if Verified::has_no_content(cid) {
+        if Verified::has_no_content(cid) || (is_identity(cid) && is_leaf(cid)) {
             return Ok(false);
         }
         let all = keepers(&self.cluster, call).await;
