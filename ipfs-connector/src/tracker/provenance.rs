@@ -14,7 +14,7 @@ const CHANGED_MARK: &str = "cluster_changed";
 pub async fn note_cluster(node: &dyn IpfsNode, cluster_id: &[u8]) -> Result<()> {
     let Some((node, id)) = node.embedded().zip(cluster_id.first_chunk()) else { return Ok(()) };
     let (store, id) = (node.store(), i64::from_be_bytes(*id));
-    store.set_cluster(&pinfold_common::disk_label::id_text(id)).await;
+    store.set_cluster(&pinfold_common::disk_label::id_text(id)).await?;
     let earlier = store.mark(CLUSTER_MARK).await?;
     if earlier != id {
         store.set_mark(CHANGED_MARK, i64::from(earlier != 0)).await?;

@@ -274,8 +274,10 @@ impl Shared {
 
 impl Store {
     /// Names this cluster in the labels of the disks.
-    pub async fn set_cluster(&self, cluster: &str) {
+    pub async fn set_cluster(&self, cluster: &str) -> Result<()> {
+        self.shared.run("write the index", self.shared.protect_if_restored(cluster)).await?;
         cluster.clone_into(&mut self.shared.disks.owner.lock().cluster);
         self.shared.relabel_all().await;
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Protects the content of disks that come from an earlier peer without their index. Nobody knows the pins of that peer, and
+//! Protects the content of disks that come from an earlier peer or cluster without their index. Nobody knows the pins of that peer, and
 //! any block may belong to one of them, so only purges delete something until an operator ends the protection.
 
 use std::sync::Arc;
@@ -14,15 +14,41 @@ use crate::{Result, StoreError};
 
 /// The key in the table `meta` that is 1 while the protection lasts.
 pub(super) const INHERITED: &str = "inherited";
+/// The key of the cluster that has used the disks before their index was lost, until the present cluster is known.
+const CLUSTER_OF_DISKS: &str = "cluster_of_disks";
+
+/// 0 if a label names no cluster.
+fn number_of(cluster: &str) -> i64 {
+    u64::from_str_radix(cluster, 16).unwrap_or(0).cast_signed()
+}
 
 impl Shared {
     /// Call this before a disk is taken into use.
     pub(super) async fn protect_if_inherited(self: &Arc<Self>, label: &Label) -> sqlx::Result<()> {
-        let is_inherited = label.has_inherited || (label.store != 0 && label.peer != self.options.peer);
-        if !is_inherited || self.disks.by_id(label.disk).is_some() || self.options.is_read_only {
+        if self.disks.by_id(label.disk).is_some() || self.options.is_read_only {
             return Ok(());
         }
-        self.set_inherited(true).await
+        if label.has_inherited || (label.store != 0 && label.peer != self.options.peer) {
+            return self.set_inherited(true).await;
+        }
+        if label.store == 0 || label.cluster.is_empty() {
+            return Ok(());
+        }
+        set(&mut *self.database.writer.acquire().await?, CLUSTER_OF_DISKS, number_of(&label.cluster)).await?;
+        let cluster = self.disks.owner.lock().cluster.clone();
+        self.protect_if_restored(&cluster).await
+    }
+
+    /// A peer keeps its ID when it restores a pinset, but begins a new cluster, which may lack pins of the earlier one.
+    pub(super) async fn protect_if_restored(self: &Arc<Self>, cluster: &str) -> sqlx::Result<()> {
+        let earlier = setting(&mut *self.database.readers.acquire().await?, CLUSTER_OF_DISKS).await?;
+        if earlier == 0 || cluster.is_empty() {
+            return Ok(());
+        }
+        if earlier != number_of(cluster) {
+            self.set_inherited(true).await?;
+        }
+        set(&mut *self.database.writer.acquire().await?, CLUSTER_OF_DISKS, 0).await
     }
 
     async fn set_inherited(self: &Arc<Self>, has_inherited: bool) -> sqlx::Result<()> {

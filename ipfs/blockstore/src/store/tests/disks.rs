@@ -297,7 +297,7 @@ async fn a_lost_index_or_label_costs_no_block() {
     assert!(store.get_run(&[*blocks[0].cid()], Reader::Stranger).await.unwrap()[0].is_none());
     let owner = || Label::read(&machine.disks[0]).unwrap().unwrap().peer;
     assert_eq!(owner(), "own", "the heir may never join");
-    store.set_cluster("cluster").await;
+    store.set_cluster("cluster").await.unwrap();
     assert_eq!(owner(), "heir");
 }
 
@@ -313,7 +313,7 @@ async fn inherited_blocks_outlast_a_pin_and_a_rebuild_until_they_are_dropped() {
         let predecessors = Predecessors::new(|owner| owner.peer == "own");
         let store = Store::open(Options { peer: "heir".to_owned(), predecessors, ..machine.options() }).await.unwrap();
         adopt(&store).await;
-        store.set_cluster("cluster").await;
+        store.set_cluster("cluster").await.unwrap();
         store
     };
     rebuild().await.close().await;
@@ -333,6 +333,26 @@ async fn inherited_blocks_outlast_a_pin_and_a_rebuild_until_they_are_dropped() {
 }
 
 #[tokio::test]
+async fn own_disks_without_their_index_count_as_inherited_only_in_another_cluster() {
+    for (cluster, is_inherited) in [("a1", false), ("b2", true)] {
+        let machine = Machine::new(2);
+        let store = machine.open().await;
+        one_on_each(&machine, &store).await;
+        store.set_cluster("a1").await.unwrap();
+        store.close().await;
+        fs::remove_dir_all(machine.root.path().join("index")).unwrap();
+        let store = machine.open().await;
+        adopt(&store).await;
+        store.close().await;
+
+        let store = machine.open().await;
+        store.set_cluster(cluster).await.unwrap();
+
+        assert_eq!(store.keeps_inherited().await.unwrap(), is_inherited, "{cluster}");
+    }
+}
+
+#[tokio::test]
 async fn a_disk_that_another_peer_has_taken_over_is_not_taken_back() {
     let machine = Machine::new(2);
     let store = machine.open().await;
@@ -342,7 +362,7 @@ async fn a_disk_that_another_peer_has_taken_over_is_not_taken_back() {
     label.write(&machine.disks[1]).unwrap();
 
     let store = machine.open().await;
-    store.set_cluster("cluster").await;
+    store.set_cluster("cluster").await.unwrap();
 
     assert_eq!((count_intact(&store, &kept).await, count_intact(&store, &taken).await), (kept.len(), 0));
     assert_eq!(Label::read(&machine.disks[1]).unwrap(), Some(label));
