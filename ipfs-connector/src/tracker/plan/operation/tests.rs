@@ -409,6 +409,10 @@ fn a_restored_pin_that_asks_for_less_ends_only_with_approval() {
         let after = apply_entry(Some(item), entry.clone(), &restored).unwrap();
         assert_eq!(apply_removal(&after, 3, &rules()).hold.is_some(), is_weaker, "{item:?} becomes {entry:?}");
     }
+    let also_pinned = Item { pin: of(&["ann", "ann:blog"], -1, 0, 9).pin, ..pinned() };
+    let only_version = apply_entry(Some(&also_pinned), of(&["ann:blog"], -1, 0, 2), &restored).unwrap();
+    assert_eq!(only_version.ownership, Ownership::Adopted);
+
     let changed_by_user = apply_entry(Some(&known), of(&["ann"], 0, 4_000, 10), &comparing).unwrap();
     assert_eq!(changed_by_user.ownership, Ownership::Claimed);
 }
