@@ -268,9 +268,11 @@ impl PrivacyFollower {
     /// stays as it was.
     async fn must_hide(&self, item: &Item, peers: &PeersHandle) -> Result<bool> {
         let has_private = peers.current().has_private;
-        // The roots within a burst of edits leave no removal, and neither do the versions that a restore has lost.
+        // The roots within a burst of edits leave no removal, and neither do the versions that a restore has lost. A restore
+        // on a new machine assumes that the cluster has had private content, which must not hide its whole disk.
+        let may_be_private_version = may_belong_to_name(item) && (has_private || !item.pin.is_empty());
         if peers.current().has_had_private
-            && (may_belong_to_name(item) || !provenance::has_changed(self.tracker.node.as_ref()).await)
+            && (may_be_private_version || !provenance::has_changed(self.tracker.node.as_ref()).await)
         {
             return Ok(true);
         }

@@ -63,7 +63,8 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     let replacement = Replacement::begin(folder.path())?;
     let mut initial = new_cluster(config, LogId { term: TERM, node: 0, index: PINS_INDEX }, 1);
     initial.accounts = accounts;
-    keep_mark_of_privacy(&mut initial, config, has_had_private);
+    let has_stored_content = || !config.stores_in_kubo && config.folder.join(TRACKER_FOLDER).exists();
+    keep_mark_of_privacy(&mut initial, has_had_private.unwrap_or_else(has_stored_content));
     initial.names = crate::names::after_restore(&names);
     let name = path.unwrap_or(Path::new("stdin"));
     let filled = match path {
@@ -115,9 +116,8 @@ struct OldState {
 }
 
 /// The disks may have private content that the new state does not know. Without the mark, a new pin would publish it.
-pub fn keep_mark_of_privacy(initial: &mut InitialState, config: &Config, has_had_private: Option<bool>) {
-    let has_stored_content = || !config.stores_in_kubo && config.folder.join(TRACKER_FOLDER).exists();
-    if has_had_private.unwrap_or_else(has_stored_content) {
+pub fn keep_mark_of_privacy(initial: &mut InitialState, may_have_had_private: bool) {
+    if may_have_had_private {
         let mark = privacy::mark_of_use();
         initial.settings.insert(mark.key, mark.value);
     }

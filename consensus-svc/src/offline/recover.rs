@@ -20,8 +20,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn run(config: &Config, folder: &StateFolder, arguments: &RecoverArgs) -> Result<()> {
     let from = arguments.from.as_deref().unwrap_or(folder.path());
-    // A recovery of the present state keeps its settings anyway.
-    let has_had_private = if arguments.from.is_some() { import::has_had_private(folder).await } else { Some(false) };
+    // A recovery of the present state keeps its settings anyway. Without a state, nobody knows what the disks have.
+    let has_had_private =
+        arguments.from.is_some() && import::has_had_private(folder).await.unwrap_or(!config.stores_in_kubo);
     let state = OfflineState::open(from, &folder.scratch()).await?;
     let recovered = recover(config, folder, arguments, &state, has_had_private).await;
     state.close().await;
@@ -45,7 +46,7 @@ async fn recover(
     folder: &StateFolder,
     arguments: &RecoverArgs,
     state: &OfflineState,
-    has_had_private: Option<bool>,
+    has_had_private: bool,
 ) -> Result<Option<(Replacement, InitialState, u64)>> {
     let facts = state.facts();
     let last = state.last().unwrap_or_default();
@@ -68,7 +69,7 @@ async fn recover(
     let applied = LogId { term: last.term.max(1), node: 0, index: last.index.max(1) };
     let mut initial = new_cluster(config, applied, facts.lineage + 1);
     initial.settings = facts.settings.clone();
-    import::keep_mark_of_privacy(&mut initial, config, has_had_private);
+    import::keep_mark_of_privacy(&mut initial, has_had_private);
     SecretChange::forget(&mut initial.settings);
     invitations::end_earlier(&mut initial.settings, initial.own.node_id);
     initial.accounts = facts.accounts.clone();

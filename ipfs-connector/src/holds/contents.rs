@@ -129,7 +129,9 @@ impl Holds {
         let was_private = user.is_none()
             && (node.store().has_removed_private(cid).await?
                 || (request.for_consent && node.store().was_released_in_private(cid).await?));
-        let was_private = was_private || self.has_lost_private(node, holders.pins(), user).await?;
+        let was_private = was_private
+            || self.has_lost_private(node, holders.pins(), user).await?
+            || (holders.pins().is_empty() && node.store().has_lost_privacy(cid).await?);
         Ok(KeepersReply {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
@@ -146,10 +148,10 @@ impl Holds {
             return Ok(true);
         }
 
-        // Only the node knows the privacy of a pin on an adopted disk, or of one whose row a direct pin has taken.
-        let has_no_request =
-            |item: &Item| item.pin.is_empty() || (item.ownership == Ownership::Adopted && item.has_direct_pin());
-        for cid in owned::select(&self.tracker, pins, has_no_request).await? {
+        // Only the node knows the privacy of a pin on an adopted disk, or of one whose row other requests have taken.
+        let has_all_requests = |item: &Item| !item.pin.is_empty() && item.ownership != Ownership::Adopted;
+        let explained = owned::select(&self.tracker, pins.clone(), has_all_requests).await?;
+        for cid in pins.into_iter().filter(|cid| !explained.contains(cid)) {
             if node.store().pin(&cid).await?.is_some_and(|pin| pin.exposure != Exposure::All) {
                 return Ok(true);
             }

@@ -97,6 +97,18 @@ impl Store {
         self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
     }
 
+    /// Whether a rebuild has found a block, and nothing has said since whether it is public. A new upload that holds it does
+    /// not change that.
+    pub async fn has_lost_privacy(&self, cid: &Cid) -> Result<bool> {
+        let query = concat!(
+            "SELECT EXISTS (SELECT 1 FROM json_each(?) j CROSS JOIN blocks b ON b.id = ",
+            block_id!("j.value"),
+            " WHERE b.private AND b.size IS NOT NULL AND b.released_at = ?)"
+        );
+        let query = sqlx::query_scalar(query).bind(key_list([Key::of(cid)])).bind(RESCUED_AT);
+        self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
+    }
+
     /// Whether the loss of the index may hide which pins need a block: the rebuild runs, has not seen one of the disks, or has
     /// found the block, and no pin has reached it since.
     pub async fn may_lack_holders(&self, cid: &Cid) -> Result<bool> {
