@@ -91,7 +91,7 @@ pub fn sentences(report: &PrivacyReport) -> Vec<String> {
     }
     if !report.silent_peers.is_empty() {
         let peers = report.silent_peers.join(", ");
-        sentences.push(format!("These peers do not answer, and obey only when they are back: {peers}."));
+        sentences.push(format!("These peers do not answer or cannot write. They may still serve it as before, and obey only when they are back: {peers}."));
     }
     sentences
 }
