@@ -23,6 +23,8 @@ impl Model {
             Outcome::Refused(_) => self.refuse(step.operation),
         }
         self.make_room(&before);
+        let is_pinned = |content: &Content| self.pinset.requests.keys().any(|key| key.file == content.file);
+        self.garbage.extend(self.narrowed.extract_if(.., |content| !is_pinned(content)));
         self.fetching = match step.operation {
             Operation::Pin { user, .. } | Operation::Undo { user, .. } | Operation::Deploy { user, .. } => {
                 self.identity(user)
@@ -422,7 +424,8 @@ impl Model {
         let Some(backup) = self.pinset_backup.clone() else { return };
         let present = self.promised(Progress::Complete);
         let dropped: Vec<Content> = self.requests().map(|(key, request)| key.content(&request)).collect();
-        self.garbage.extend(dropped);
+        self.garbage.extend(&dropped);
+        self.narrowed.extend(dropped);
         self.pinset = backup.pinset;
         for (key, request) in &mut self.pinset.requests {
             if !key.content(request).blocks().is_subset(&present) {

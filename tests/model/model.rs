@@ -113,6 +113,8 @@ pub struct Model {
     /// Garbage that a rebuild has found, and what arrives later below a block that it has found. It may belong to any
     /// pin, so it stays while one is unfinished.
     pub rescued: BTreeSet<Content>,
+    /// The content of pins that a restore has made direct. Their holders keep all of it while the pins last.
+    pub narrowed: BTreeSet<Content>,
     pub content_backup: Option<Pinset>,
     pub pinset_backup: Option<Box<Model>>,
     /// The peer that is down.
@@ -161,6 +163,7 @@ impl Model {
             failed: BTreeSet::new(),
             failed_in_public: BTreeSet::new(),
             rescued: BTreeSet::new(),
+            narrowed: BTreeSet::new(),
             content_backup: None,
             pinset_backup: None,
             away: None,
@@ -224,7 +227,7 @@ impl Model {
     }
 
     pub fn may_be_stored(&self) -> BTreeSet<Block> {
-        blocks_of(self.keepers().map(|(content, _)| content).chain(self.garbage.iter().copied()))
+        blocks_of(self.keepers().map(|(content, _)| content).chain(&self.garbage | &self.narrowed))
     }
 
     /// The most peers that can lack room for this content, however the cluster has placed the copies.

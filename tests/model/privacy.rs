@@ -41,7 +41,10 @@ impl Model {
         let was_private = self.pinset.removals.iter().any(|(key, removal)| {
             key.owner.user == owner.user && key.file == file && removal.request.privacy != Privacy::Public
         });
-        let new = match (has_private_version, is_within_private || is_within_upload || was_private) {
+        // A rebuild forgets whether garbage was public, and a restore whose request was private.
+        let is_in_doubt =
+            (&self.rescued | &self.narrowed).iter().any(|content| content.blocks().contains(&file.root()));
+        let new = match (has_private_version, is_within_private || is_within_upload || was_private || is_in_doubt) {
             (true, _) => Privacy::Private,
             (false, true) => default.or(Privacy::Private),
             (false, false) => default,

@@ -38,6 +38,8 @@ pub struct Driver {
     peers: Vec<Ports>,
     /// The folder of the backup of the pinset.
     pinset_backup: String,
+    /// A restore makes some later unpins wait for an approval too.
+    has_restored: bool,
     /// The ID of the peer that is down, or nothing. Pins prefer this peer, so that they stay unfinished.
     away: String,
     /// The folders of the disks of each peer, the oldest first.
@@ -89,6 +91,7 @@ impl Driver {
             folder,
             peers: Vec::new(),
             pinset_backup: String::new(),
+            has_restored: false,
             away: String::new(),
         };
         driver.connect();
@@ -117,6 +120,9 @@ impl Driver {
     }
 
     pub async fn settle(&self) {
+        if self.has_restored {
+            return self.settle_with_approval().await;
+        }
         self.cluster.settle_as(ADMIN_CREDENTIALS).await;
     }
 
@@ -389,7 +395,8 @@ impl Driver {
         let line = format!("--config {} backup restore --force {}", peer.folder.display(), self.pinset_backup);
         let restored = self.run_ctl(&line).await;
         self.restart(0).await;
-        self.settle_with_approval().await;
+        self.has_restored = true;
+        self.settle().await;
         restored.map(drop)
     }
 
@@ -410,7 +417,7 @@ impl Driver {
     async fn settle_with_approval(&self) {
         let approve = || self.admin(0, "approve --all").map(|_| false);
         tokio::select! {
-            () = self.settle() => {}
+            () = self.cluster.settle_as(ADMIN_CREDENTIALS) => {}
             failure = Wait::new("a settled peer").until(approve) => panic!("{failure:?}"),
         }
     }
