@@ -19,15 +19,19 @@ async fn restore_pinset(cluster: &TestCluster, backup: &str) {
     restore_and_start(cluster, backup).await;
 }
 
-/// The first peer loses its state, and keeps its keys, its saved pinsets and its data disk.
 async fn restore_on_new_machine(cluster: &TestCluster, backup: &str) {
+    lose_machine(cluster).await;
+    restore_and_start(cluster, backup).await;
+}
+
+/// The first peer loses its state, and keeps its keys, its saved pinsets and its data disk.
+async fn lose_machine(cluster: &TestCluster) {
     let peer = cluster.peer(0);
     peer.stop().await;
     for state in ["raft", "tracker", "gateway", "monitor"] {
         std::fs::remove_dir_all(peer.folder.join(state)).unwrap();
     }
     std::fs::remove_file(peer.folder.join("member.json")).unwrap();
-    restore_and_start(cluster, backup).await;
 }
 
 async fn restore_and_start(cluster: &TestCluster, backup: &str) {
@@ -155,6 +159,65 @@ async fn a_private_pin_on_the_disk_of_a_lost_machine_is_private_when_it_is_pinne
     cluster.ctl_prints(0, &["pin", "add", "--wait", &lost]).await;
 
     assert!(is_listed_as_private(&cluster, &lost).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_private_pin_on_the_disk_of_a_lost_machine_is_private_when_it_is_pinned_again() {
+    let cluster = start(1).await;
+    let backup = save_pinset(&cluster).await;
+    let (removed, _) = add_file(&cluster, &["--private"]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &removed]).await;
+    restore_on_new_machine(&cluster, &backup).await;
+
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &removed]).await;
+
+    assert!(is_listed_as_private(&cluster, &removed).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_has_lost_its_index_and_its_machine_keeps_its_content_and_keeps_it_private() {
+    let cluster = start(1).await;
+    let first = &cluster.peer(0).folder;
+    let backup = save_pinset(&cluster).await;
+    let (lost, _) = add_file(&cluster, &["--private"]).await;
+    lose_machine(&cluster).await;
+    for file in stored::files_below(&first.join("ipfs")) {
+        if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("store.db")) {
+            std::fs::remove_file(file).unwrap();
+        }
+    }
+    restore_and_start(&cluster, &backup).await;
+
+    wait_for_text(first, &["ipfs", "gc", "--local"], "drop-inherited").await;
+    cluster.ctl_prints(0, &["pin", "add", "--wait", &lost]).await;
+
+    assert!(is_listed_as_private(&cluster, &lost).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_pin_that_exceeds_the_quota_keeps_its_content_when_it_is_pinned_again() {
+    let cluster = crate::users::with_users(start(1).await).await;
+    let first = &cluster.peer(0).folder;
+    let (ann, bob) = ("--basic-auth=ann:ann-password", "--basic-auth=bob:bob-password");
+    ctl_prints(first, &["user", "set", "bob", "--quota=1kB"]).await;
+    let backup = ctl_prints(first, &["backup", "create"]).await;
+    ctl_prints(first, &["user", "set", "bob", "--quota=1GB"]).await;
+    let local = tempfile::NamedTempFile::new().unwrap();
+    let pieces: Vec<u64> = (1..=200).collect();
+    std::fs::write(local.path(), stored::file(&pieces)).unwrap();
+    let add = [&[bob, "add", "-Q", "--wait", local.path().to_str().unwrap()], &stored::PIECE_ARGUMENTS[..]].concat();
+    let lost =
+        eventually("the larger quota", || async { cluster.run_ctl(0, &add).await.1.lines().next().map(str::to_owned) })
+            .await;
+    restore_pinset(&cluster, backup.split(" | ").next().unwrap()).await;
+    wait_for_text(first, &["approve"], &lost).await;
+
+    cluster.ctl_prints(0, &[bob, "pin", "add", "--no-status", &lost]).await;
+
+    let has_ended = |status: String| status.contains("PINNED") || status.contains("quota");
+    eventually("the end of the attempt", || async { has_ended(ctl_prints(first, &["status", &lost]).await) }).await;
+    cluster.ctl_prints(0, &[ann, "ipfs", "gc"]).await;
+    assert!(stored::has_all(cluster.peer(0), &pieces));
 }
 
 #[tokio::test(flavor = "multi_thread")]
