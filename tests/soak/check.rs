@@ -10,13 +10,13 @@ use crate::attempts::{RECOVERY_TIMEOUT, SoakError};
 use crate::cluster::Member;
 use crate::ledger::{Listed, Names};
 use crate::world::World;
-use crate::{files, health, site};
+use crate::{album, files, health, site};
 
 /// Pause before the whole pinset is listed again.
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until the cluster has recovered. Then checks that every peer lists all expected pins and no others, serves
-/// the right version of the website, and shows the tenants what is theirs.
+/// the right version of the website, has all edits of the private folder, and shows the tenants what is theirs.
 pub async fn recovered(world: &World<'_>) -> Result<(), SoakError> {
     health::recovered(&world.cluster).await?;
     for member in world.cluster.members() {
@@ -24,6 +24,7 @@ pub async fn recovered(world: &World<'_>) -> Result<(), SoakError> {
     }
     let version = world.site.borrow().clone();
     site::check(&world.cluster, &version).await?;
+    album::check(&world.cluster, world.report.edits.get()).await?;
     world.tenants.check(&world.cluster).await?;
     world.disturbances.borrow_mut().end_all(Timestamp::now());
     Ok(())

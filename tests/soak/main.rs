@@ -3,6 +3,7 @@
 //! at the beginning.
 //!
 //! - `pins` and `files` are the clients. They record in `ledger` which pins must exist.
+//! - `album` is a client that edits a private folder.
 //! - `events` simulates failures and maintenance. It kills peers, cuts the lines of `network`, fills disks, damages
 //!   blocks and backups, replaces credentials, publishes the website in `site`, lets Kubo nodes and `tenants` use the
 //!   cluster, and restores backups.
@@ -12,6 +13,7 @@
 
 mod access;
 mod accounts;
+mod album;
 mod alerts;
 mod attempts;
 mod check;
@@ -63,7 +65,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The cluster runs on this machine. Its files are in a folder below TMPDIR, and need up to 8 GB. If a check fails, the
 /// folder is kept, and the exit code is 1. Ctrl-C stops the run and deletes the files.
 ///
-/// If `ipfs` is on the PATH, one of the four peers uses Kubo, and two more Kubo nodes use the cluster through a private
+/// If `ipfs` is on the PATH, two Kubo nodes use the cluster through a private
 /// IPFS network. If this program runs as root, each peer is in a network namespace, 30 ms away from the others, and one
 /// has a small disk that fills up. The output lists the events that are impossible on this machine.
 #[derive(Debug, Parser)]
@@ -82,15 +84,19 @@ struct Arguments {
     /// Simulate only these events
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Event>,
+    /// Let one of the four peers use Kubo. The run then has neither private content nor edits
+    #[arg(long)]
+    kubo_peer: bool,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let Arguments { minutes, pins, seed, only } = Arguments::parse();
+    let Arguments { minutes, pins, seed, only, kubo_peer } = Arguments::parse();
     let plan = Plan {
         seed: seed.unwrap_or_else(|| rand::random::<u32>().into()),
         duration: Duration::from_secs(minutes * 60),
         pins: pins.unwrap_or(PINS_PER_HOUR * minutes / 60),
+        has_kubo_peer: kubo_peer,
     };
     let folder = match tempfile::Builder::new().prefix("pinfold-soak-").tempdir() {
         Ok(folder) => folder.keep(),
@@ -136,6 +142,7 @@ async fn run(plan: Plan, only: &[Event], report: &Report, folder: &Path) -> Resu
     tokio::select! {
         ended = pins::run(&world) => match ended? {},
         ended = files::run(&world) => match ended? {},
+        ended = album::run(&world) => match ended? {},
         ended = verdicts::run(&world) => match ended? {},
         ended = measure::run(&world, &table) => match ended? {},
         ended = events::run(&world, only) => ended?,

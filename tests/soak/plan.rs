@@ -14,6 +14,8 @@ pub struct Plan {
     pub seed: u64,
     pub duration: Duration,
     pub pins: u64,
+    /// With such a peer, the cluster has neither private content nor edits.
+    pub has_kubo_peer: bool,
 }
 
 impl Plan {

@@ -32,6 +32,8 @@ pub struct Report {
     pub pins_removed: Cell<u64>,
     pub files_added: Cell<u64>,
     pub files_read: Cell<u64>,
+    /// The number of acknowledged edits of the private folder.
+    pub edits: Cell<u64>,
     pub alerts: Cell<usize>,
     /// The answers "All is well" that were checked against the facts.
     pub well_verdicts: Cell<u64>,
@@ -62,6 +64,7 @@ impl Report {
             pins_removed: Cell::new(0),
             files_added: Cell::new(0),
             files_read: Cell::new(0),
+            edits: Cell::new(0),
             alerts: Cell::new(0),
             well_verdicts: Cell::new(0),
             other_verdicts: Cell::new(0),
@@ -137,6 +140,7 @@ impl Report {
         println!("pins:    {created} created, {removed} of them removed by clients; the others expire");
         let (added, read) = (number_text(self.files_added.get()), number_text(self.files_read.get()));
         println!("files:   {added} added; {read} reads returned the right bytes");
+        println!("edits:   {} in a private folder", number_text(self.edits.get()));
         println!("alerts:  {}{alerts_verdict}", self.alerts.get());
         println!(
             "health:  {} times \"All is well\", checked against the facts; {} other verdicts",

@@ -15,7 +15,6 @@ use crate::accounts::add_administrator;
 use crate::alerts::Disturbances;
 use crate::attempts::SoakError;
 use crate::cluster::{Cluster, Member};
-use crate::health;
 use crate::ledger::{Ledger, Names};
 use crate::network::Network;
 use crate::new_peer::{Kind, SMALL_DISK};
@@ -23,6 +22,7 @@ use crate::plan::Plan;
 use crate::report::Report;
 use crate::site::{self, Version};
 use crate::tenants::Tenants;
+use crate::{album, health};
 
 /// The zone of the first peer, which never fails.
 pub const FIRST_ZONE: &str = "north";
@@ -56,17 +56,23 @@ impl<'a> World<'a> {
         let network = Network::start();
         report.say(&network.describe());
         let has_kubo = needs::missing(&[Need::Kubo]).is_none();
+        if plan.has_kubo_peer && !has_kubo {
+            return Err("--kubo-peer needs `ipfs` on the PATH".into());
+        }
         let swarm = if has_kubo { Some(Swarm::start(network.own_address()).await) } else { None };
         let cluster = Cluster::new(folder, network.hosts(), swarm.as_ref().map(|swarm| swarm.entrance.clone()))?;
         cluster.add(Kind::Embedded, FIRST_ZONE).await?;
         add_administrator(&cluster).await?;
         let small_disk = if needs::missing(&SMALL_DISK).is_none() { Kind::SmallDisk } else { Kind::DataDisk };
-        let kubo = if has_kubo { Kind::Kubo } else { Kind::DataDisk };
-        for (kind, zone) in [(small_disk, SECOND_ZONE), (Kind::DataDisk, LARGE_ZONE), (kubo, LARGE_ZONE)] {
+        let fourth = if plan.has_kubo_peer { Kind::Kubo } else { Kind::DataDisk };
+        for (kind, zone) in [(small_disk, SECOND_ZONE), (Kind::DataDisk, LARGE_ZONE), (fourth, LARGE_ZONE)] {
             cluster.add(kind, zone).await?;
         }
         health::recovered(&cluster).await?;
         let site = RefCell::new(site::publish(&cluster, plan.seed).await?);
+        if !plan.has_kubo_peer {
+            album::create(&cluster).await?;
+        }
         let tenants = Tenants::create(&cluster, plan.seed).await?;
         let peers: Vec<String> = cluster.members().iter().map(|member| member.describe()).collect();
         report.say(&format!("the cluster is ready: {}", peers.join(", ")));

@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::command::ctl;
 use crate::new_peer::{self, Kind, Place};
 use crate::world::{FIRST_ZONE, World};
-use crate::{files, health, site};
+use crate::{album, files, health, site};
 
 const NAME: &str = "restored";
 
@@ -62,11 +62,12 @@ pub fn target(world: &World<'_>) -> String {
 }
 
 /// Adds a backup with content to the target of the run, and restores it into a new cluster that can fetch nothing. That
-/// cluster must have the pins, the files, the website and the tenants, and accept the clients' token.
+/// cluster must have the pins, the files, the website, the private folder and the tenants, and accept the clients' token.
 pub async fn restore_content(world: &World<'_>) -> Result<(), SoakError> {
     let target = target(world);
     let before = world.ledger.borrow().snapshot(Timestamp::now().seconds);
     let files = files::readable(world);
+    let edits = world.report.edits.get();
     ctl(&world.cluster, &["backup", "push", "--keep=2", &target]).await?;
     ctl(&world.cluster, &["backup", "verify", &target]).await?;
 
@@ -87,6 +88,7 @@ pub async fn restore_content(world: &World<'_>) -> Result<(), SoakError> {
     files::check_all(world, &restored, &files).await?;
     let version = world.site.borrow().clone();
     site::check(&restored, &version).await?;
+    album::check(&restored, edits).await?;
     world.tenants.check(&restored).await?;
     restored.stop().await;
     Ok(std::fs::remove_dir_all(folder)?)

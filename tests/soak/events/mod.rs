@@ -12,6 +12,7 @@ mod failures;
 mod lines;
 mod machines;
 mod mount;
+mod privacy;
 mod publishing;
 mod storage;
 
@@ -25,6 +26,7 @@ pub use self::storage::wait_for_nodes;
 use crate::attempts::SoakError;
 use crate::check;
 use crate::new_peer::SMALL_DISK;
+use crate::plan::Plan;
 use crate::world::World;
 
 /// Pause after each recovery. During this time, the cluster must not raise any false alerts.
@@ -39,6 +41,7 @@ pub enum Event {
     Damage,
     LineOutage,
     Tenants,
+    Privacy,
     ClockJump,
     NewAddress,
     Outage,
@@ -90,6 +93,7 @@ impl Event {
             Event::LineOutage => "the line of a peer is down",
             Event::SlowLine => "the line of a peer is slow",
             Event::Tenants => "tenants share and remove a file",
+            Event::Privacy => "a file becomes private while a holder is down",
             Event::InterruptedUpload => "an upload is interrupted and continued",
             Event::ClockJump => "the clock of a peer jumps",
             Event::AbsentMount => "the data disk of a peer is not mounted",
@@ -99,16 +103,16 @@ impl Event {
         }
     }
 
-    /// Returns why this event is impossible on this machine, or `None` if it is possible.
-    fn obstacle(self) -> Option<String> {
+    /// Returns why this event is impossible in this run, or `None` if it is possible.
+    fn obstacle(self, plan: Plan) -> Option<String> {
         match self {
             Event::FullDisk => needs::missing(&SMALL_DISK).map(|missing| format!("this machine lacks {missing}")),
             Event::LineOutage | Event::SlowLine | Event::NewAddress => {
                 needs::missing(&wan::NEEDS).map(|missing| format!("this machine lacks {missing}"))
             }
-            Event::KuboRestart | Event::Visitors => {
-                needs::missing(&[Need::Kubo]).map(|missing| format!("`{missing}` is not on the PATH"))
-            }
+            Event::KuboRestart => (!plan.has_kubo_peer).then(|| "it needs --kubo-peer".to_owned()),
+            Event::Privacy => plan.has_kubo_peer.then(|| "Kubo cannot keep content private".to_owned()),
+            Event::Visitors => needs::missing(&[Need::Kubo]).map(|missing| format!("`{missing}` is not on the PATH")),
             Event::FrozenLeader
             | Event::Crash
             | Event::Outage
@@ -162,6 +166,7 @@ impl Event {
             Event::LineOutage => lines::cut(world).await,
             Event::SlowLine => lines::slow_down(world).await,
             Event::Tenants => customers::share_and_remove(world).await,
+            Event::Privacy => privacy::hide_and_show(world).await,
             Event::InterruptedUpload => customers::interrupt_upload(world).await,
             Event::ClockJump => clock::jump(world).await,
             Event::AbsentMount => failures::unmount(world).await,
@@ -176,7 +181,7 @@ impl Event {
 pub async fn run(world: &World<'_>, only: &[Event]) -> Result<(), SoakError> {
     let mut possible = Vec::new();
     for event in Event::value_variants().iter().copied().filter(|event| only.is_empty() || only.contains(event)) {
-        match event.obstacle() {
+        match event.obstacle(world.plan) {
             Some(why) => world.report.leave_out(event.name(), why),
             None => possible.push(event),
         }
