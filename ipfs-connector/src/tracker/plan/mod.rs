@@ -6,4 +6,5 @@ pub mod item;
 pub mod listing;
 pub mod operation;
 pub mod reconcile;
+pub mod rules;
 mod weakening;

@@ -7,18 +7,15 @@
 
 use std::time::Duration;
 
-use pinfold_common::backoff::Backoff;
 use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::status::TrackerStatus;
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::{self, Reason};
 
 use super::item::{Assignment, Fetched, HoldReason, Item, Operation, Ownership, PinsetEntry};
+use super::rules::{Rules, is_caused_by_node};
 use super::weakening::weakens_by_mistake;
 
-/// Maximum back-off after a failure caused by the node, such as a full disk or a timeout. The maximum is short, so that
-/// pins are retried soon after the node has recovered.
-pub const MAX_NODE_BACKOFF_MS: i64 = 10 * 60_000;
 /// Delay before the next attempt after the node was unreachable. The delay can be short, because no attempt starts
 /// until the node is up again.
 pub const NODE_DOWN_RETRY_MS: i64 = 1_000;
@@ -26,43 +23,6 @@ pub const NODE_DOWN_RETRY_MS: i64 = 1_000;
 pub const QUEUE_FULL_RETRY_MS: i64 = 10_000;
 /// Maximum length of a stored error message in bytes.
 pub const MAX_ERROR_BYTES: usize = 1024;
-
-/// The configuration and the current conditions that determine the next state of an item.
-#[derive(Clone, Copy, Debug)]
-pub struct Rules {
-    pub now_ms: i64,
-    pub priority_max_age_ms: i64,
-    pub priority_max_retries: u32,
-    /// Back-off after the first failure. The back-off doubles with each further failure.
-    pub first_backoff_ms: i64,
-    /// Maximum back-off.
-    pub last_backoff_ms: i64,
-    /// Number of failed attempts after which a pin waits for a manual retry; 0 for no limit.
-    pub max_attempts: u32,
-    /// False if the number of queued pins has reached its limit.
-    pub queue_has_capacity: bool,
-    /// Whether a full comparison with the pinset is running. New unpin operations stay on hold until it ends.
-    pub comparing: bool,
-    /// Whether that comparison is the first one with a pinset that was imported or restored.
-    pub is_pinset_replaced: bool,
-}
-
-impl Rules {
-    fn is_priority(&self, created_s: i64, attempts: u32) -> bool {
-        attempts <= self.priority_max_retries && self.now_ms - created_s.saturating_mul(1000) < self.priority_max_age_ms
-    }
-
-    /// Returns an exponential back-off with a maximum. `jitter`, from 0 to 1, changes the back-off by up to 25 % in
-    /// either direction.
-    fn backoff_ms(&self, attempts: u32, reason: Reason, jitter: f64) -> i64 {
-        let longest = if is_caused_by_node(reason) { MAX_NODE_BACKOFF_MS } else { i64::MAX };
-        let limited = |ms: i64| Duration::from_millis(ms.min(longest).unsigned_abs());
-        let first = limited(self.first_backoff_ms);
-        let last = limited(self.last_backoff_ms);
-        let pause = Backoff::new(first, last.max(first)).after(attempts.max(1));
-        (pause.as_millis() as f64 * (0.75 + 0.5 * jitter.clamp(0.0, 1.0))) as i64
-    }
-}
 
 /// Applies a new or changed entry of the pinset. Returns the new state of the item, or `None` if nothing changes.
 pub fn apply_entry(existing: Option<&Item>, entry: PinsetEntry, rules: &Rules) -> Option<Item> {
@@ -137,20 +97,6 @@ fn new_item(cid: CidBytes) -> Item {
         fetched: Fetched::default(),
         changed_ms: 0,
         pin: Vec::new(),
-    }
-}
-
-/// Whether a failure was caused by the node and not by the content.
-fn is_caused_by_node(reason: Reason) -> bool {
-    match reason {
-        Reason::NodeDown | Reason::NodeTimeout | Reason::DiskFull => true,
-        Reason::None
-        | Reason::NoProviders
-        | Reason::Stalled
-        | Reason::QueueFull
-        | Reason::Refused
-        | Reason::Damaged
-        | Reason::OverQuota => false,
     }
 }
 

@@ -8,7 +8,7 @@ use pinfold_proto::types::Pin;
 use prost::Message as _;
 
 use super::item::{HoldReason, Item, Ownership, PinsetEntry};
-use super::operation::Rules;
+use super::rules::Rules;
 
 pub fn weakens_by_mistake(item: &Item, entry: &PinsetEntry, rules: &Rules) -> bool {
     let keeps_only_root = item.mode == PinMode::Recursive && entry.mode == PinMode::Direct;

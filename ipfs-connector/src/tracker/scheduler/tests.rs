@@ -6,7 +6,8 @@ use super::ready_queues::{BATCH, EARLY_RESCAN_INTERVAL, NEWEST_INTERVAL, NEWEST_
 use super::slots::{MAX_UNPINS, MAX_WITHOUT_SLOT};
 use super::*;
 use crate::tracker::plan::item::{Assignment, PinsetEntry};
-use crate::tracker::plan::operation::{Rules, apply_entry};
+use crate::tracker::plan::operation::apply_entry;
+use crate::tracker::plan::rules::Rules;
 
 const MAX_PINS: usize = 8;
 

@@ -42,7 +42,7 @@ use self::empty_classes::{Emptiness, EmptyClasses};
 use self::rows::Statements;
 use crate::error::{ConnectorError, Result};
 use crate::tracker::plan::item::{ChangedRow, HoldReason, Item, Operation, PinsetEntry, PriorityClass};
-use crate::tracker::plan::operation::Rules;
+use crate::tracker::plan::rules::Rules;
 
 pub const DATABASE: &str = "tracker.db";
 /// Maximum number of commands that wait for the writer.

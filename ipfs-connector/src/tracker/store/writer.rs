@@ -24,7 +24,8 @@ use super::{
 };
 use crate::error::{ConnectorError, Result};
 use crate::tracker::plan::item::{Assignment, ChangedRow, Item};
-use crate::tracker::plan::operation::{self, Rules};
+use crate::tracker::plan::operation;
+use crate::tracker::plan::rules::Rules;
 
 /// Maximum number of commands per transaction.
 const MAX_COMMANDS: usize = 512;

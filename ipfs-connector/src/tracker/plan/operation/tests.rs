@@ -1,6 +1,7 @@
 mod properties;
 
 use super::*;
+use crate::tracker::plan::rules::MAX_NODE_BACKOFF_MS;
 
 const OWN: &[u8] = b"own";
 
