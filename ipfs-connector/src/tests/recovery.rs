@@ -81,14 +81,18 @@ async fn a_restored_pinset_cannot_unpin_many_items_without_approval() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_pinset_can_unpin_a_few_items() {
+async fn a_restored_pinset_cannot_unpin_even_one_item_without_approval() {
     let (peer, node) = (TestPeer::new().await, TestNode::new());
     let connector = peer.start(node.clone()).await;
     peer.pinset.put((0..40).map(|n| peer.local_pin(&cid(n))));
     connector.until_pinned(0..40).await;
     peer.pinset.restore((1..40).map(|n| peer.local_pin(&cid(n))));
-    connector.until(&cid(0), TrackerStatus::Unpinned).await;
-    assert!(!node.has(&cid(0)) && node.has(&cid(1)));
+    // The comparison ends before this change is followed.
+    connector.until(&cid(0), TrackerStatus::UnpinQueued).await;
+    peer.pinset.remove(&cid(1).to_bytes());
+    connector.until(&cid(1), TrackerStatus::Unpinned).await;
+    let held = connector.until(&cid(0), TrackerStatus::UnpinQueued).await;
+    assert!(held.error.contains("approval") && node.has(&cid(0)), "{held:?}");
     connector.stop().await;
 }
 
