@@ -70,6 +70,8 @@ pub const RESOLVE_DEADLINE: Duration = Duration::from_secs(60);
 const DIRECTORY_DEADLINE: Duration = Duration::from_millis(500);
 /// Maximum age of the cached directory.
 const DIRECTORY_TTL: Duration = Duration::from_secs(1);
+/// Maximum time for which a request waits until a starting peer is ready.
+const START_DEADLINE: Duration = Duration::from_secs(15);
 
 pub struct Cluster {
     pub own: PeerId,
@@ -318,6 +320,18 @@ impl Cluster {
 
     pub fn view(&self) -> Arc<View> {
         self.peers.current()
+    }
+
+    /// Like [`Cluster::view`], but waits until the view knows whether the cluster has had private content.
+    pub async fn view_of_privacy(&self) -> Result<Arc<View>> {
+        let mut views = self.peers.subscribe();
+        let known = views.wait_for(|view| view.has_had_private || !view.is_starting);
+        match tokio::time::timeout(START_DEADLINE, known).await {
+            Ok(Ok(view)) => Ok(view.clone()),
+            Ok(Err(_)) | Err(_) => {
+                Err(Error::unavailable(format!("this peer is not ready yet: {}", self.view().not_ready_reason)))
+            }
+        }
     }
 
     /// Returns the log index that a read must wait for. The read then includes all writes made through this gateway.

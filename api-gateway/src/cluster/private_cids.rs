@@ -79,7 +79,7 @@ pub async fn without_private_cids(cluster: &Cluster, text: &str) -> String {
         let is_peer = cluster.view().peerset.peers.iter().any(|peer| peer.peer_id.to_string() == word);
         let is_public = match standing(cluster, &cid).await {
             Ok(Some(privacy)) => !privacy.is_private(),
-            Ok(None) => !cluster.view().has_had_private,
+            Ok(None) => !cluster.view().has_had_private && !cluster.view().is_starting,
             Err(_) => false,
         };
         if !is_public && !is_peer {

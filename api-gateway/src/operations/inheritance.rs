@@ -54,8 +54,8 @@ impl Operations {
         }
     }
 
-    pub(super) fn has_had_private(&self) -> bool {
-        self.cluster.view().has_had_private
+    pub(super) async fn has_had_private(&self) -> Result<bool> {
+        Ok(self.cluster.view_of_privacy().await?.has_had_private)
     }
 
     async fn existing(&self, cid: &Cid) -> Result<Option<Pin>> {
@@ -66,7 +66,7 @@ impl Operations {
     pub(super) async fn inherit_privacy(&self, mut request: PinRequest) -> Result<PinRequest> {
         let requester = request.requester.as_ref();
         request.default_privacy = self.default_privacy(user_of(requester));
-        if !self.has_had_private() {
+        if !self.has_had_private().await? {
             return Ok(request);
         }
         if let Some(stated) = request.options.privacy {
@@ -98,7 +98,7 @@ impl Operations {
         labels: [&str; 2],
         default: Privacy,
     ) -> Result<Privacy> {
-        if !self.has_had_private() {
+        if !self.has_had_private().await? {
             return Ok(default);
         }
         if let Some(inherited) = self.inherited_from_pin(holder.or(user), root).await? {
@@ -115,7 +115,7 @@ impl Operations {
 
     /// Whether the pin with this CID keeps some of its blocks from strangers.
     pub(super) async fn is_hidden(&self, cid: &Cid) -> Result<bool> {
-        Ok(self.has_had_private()
+        Ok(self.has_had_private().await?
             && self.existing(cid).await?.is_some_and(|pin| privacy::exposure(&pin) != Exposure::All))
     }
 
@@ -123,7 +123,9 @@ impl Operations {
     /// content public without being told so.
     pub(super) async fn privacy_of_deployment(&self, user: &User, request: &PublishName) -> Result<Privacy> {
         let default = self.default_privacy(user.name());
-        if !self.has_had_private() || request.settings.as_ref().is_some_and(|settings| settings.private.is_some()) {
+        if !self.has_had_private().await?
+            || request.settings.as_ref().is_some_and(|settings| settings.private.is_some())
+        {
             return Ok(default);
         }
         let requester = user.requester();

@@ -65,7 +65,7 @@ impl Operations {
     async fn inherit_privacy_of_item(&self, mut item: types::PinRequest) -> Result<types::PinRequest> {
         let user = item.requester.as_ref().map_or("", |requester| &requester.user);
         item.private_by_default = self.default_privacy(user).is_private();
-        if self.has_had_private()
+        if self.has_had_private().await?
             && let Ok(request) = PinRequest::try_from(item.clone())
         {
             return Ok(self.inherit_privacy(request).await?.into());

@@ -228,6 +228,8 @@ pub struct View {
     pub has_private: bool,
     /// Whether there may also be private uploads without a pin, or private removals.
     pub has_had_private: bool,
+    /// Whether consensus-svc has not been ready since this service started. Both facts about privacy may then be wrong.
+    pub is_starting: bool,
 }
 
 impl TryFrom<WatchReply> for View {
@@ -243,6 +245,7 @@ impl TryFrom<WatchReply> for View {
             repair_bytes_per_second: reply.repair_bytes_per_second,
             has_private: reply.has_private,
             has_had_private: reply.has_had_private,
+            is_starting: false,
         })
     }
 }
@@ -269,7 +272,7 @@ impl PeersHandle {
                 PeerSet::default()
             }
         };
-        let view = View { peerset, not_ready_reason: NO_RESPONSE_YET.to_owned(), ..View::default() };
+        let view = View { peerset, not_ready_reason: NO_RESPONSE_YET.to_owned(), is_starting: true, ..View::default() };
         let handle = PeersHandle::fixed(view);
         let follower =
             Follower { channels, own, own_consensus, file, view: handle.0.clone(), shutdown: shutdown.clone() };
@@ -358,7 +361,8 @@ impl Follower {
         }
     }
 
-    async fn update(&self, view: View) {
+    async fn update(&self, mut view: View) {
+        view.is_starting = !view.ready && self.view.borrow().is_starting;
         let changed = self.view.borrow().peerset != view.peerset;
         // Save before publishing, so that after a crash the service does not fall back to an older peerset.
         if changed && let Err(error) = save(&self.file, view.peerset.clone()).await {

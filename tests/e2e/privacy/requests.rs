@@ -339,3 +339,25 @@ async fn a_cluster_with_kubo_refuses_before_it_stores_a_byte() {
     let refusal = import.output().unwrap();
     assert!(!refusal.status.success() && String::from_utf8_lossy(&refusal.stderr).contains("--without-privacy"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_that_arrives_before_consensus_has_started_inherits_privacy_too() {
+    let cluster = TestCluster::start(1).await;
+    add(&cluster, &[1, 2], &["--private"]).await;
+    let peer = cluster.peer(0);
+    peer.stop().await;
+    for kind in [ServiceKind::Monitor, ServiceKind::Connector, ServiceKind::Gateway] {
+        peer.service(kind).unwrap().resume().await;
+    }
+    eventually("the API", || async { Request::line("GET /health").send(&peer.api).await.is_ok() }).await;
+    let part = piece_cid(1);
+    let pin = || async { Request::line(&format!("POST /pins/{part}")).send(&peer.api).await.unwrap() };
+
+    let (early, ()) = tokio::join!(pin(), peer.service(ServiceKind::Consensus).unwrap().resume());
+
+    if early.status != 200 {
+        eventually("the pin", || async { pin().await.status == 200 }).await;
+    }
+    let listed = cluster.ctl_prints(0, &["pin", "ls", &part]).await;
+    assert!(listed.to_lowercase().contains("private"), "{listed}");
+}

@@ -25,6 +25,9 @@ impl state_server::State for StateApi {
         let api::ExportRequest { consistent, accounts, name_keys, keeps_privacy } = request.into_inner();
         let call = ExportCall { consistent, accounts, name_keys, ..ExportCall::default() };
         let view = self.0.members(&user)?;
+        if accounts && !keeps_privacy && view.is_starting {
+            return Err(Error::unavailable(format!("this peer is not ready yet: {}", view.not_ready_reason)).into());
+        }
         if accounts && !keeps_privacy && view.has_private {
             let why = "this cluster has private content, which this client's backup would make public; \
                 use ctl 0.6.0 or later";

@@ -35,10 +35,12 @@ fn default_privacy(context: &AddContext, params: &AddParams) -> Privacy {
 }
 
 /// Whether an upload can turn out to be private.
-pub(super) fn may_be_private(context: &AddContext, params: &AddParams) -> bool {
-    let may_inherit =
-        params.pin.privacy.is_none() && context.operations.iter().any(|operations| operations.has_had_private());
-    may_inherit || is_private(context, params)
+pub(super) async fn may_be_private(context: &AddContext, params: &AddParams) -> Result<bool> {
+    let may_inherit = match &context.operations {
+        Some(operations) if params.pin.privacy.is_none() => operations.has_had_private().await?,
+        Some(_) | None => false,
+    };
+    Ok(may_inherit || is_private(context, params))
 }
 
 /// Returns the privacy of each root. Each comes with its file name.
@@ -60,7 +62,8 @@ pub(super) async fn wraps_private(
     block: Option<&Block>,
 ) -> Result<bool> {
     let is_own_pin = params.holder.is_none() && params.saved.is_empty() && params.format == Format::Unixfs;
-    if !is_own_pin || params.pin.privacy.is_some() || !may_be_private(context, params) || root.codec() != DAG_PB {
+    if !is_own_pin || params.pin.privacy.is_some() || root.codec() != DAG_PB || !may_be_private(context, params).await?
+    {
         return Ok(false);
     }
     let data = match block.filter(|block| block.cid == root) {

@@ -237,7 +237,7 @@ impl Upload {
         }
         let terms = self.terms(&placement, earlier);
         let reservation = Reservation::new(self.context.target.clone(), self.context.unreserved.clone(), terms);
-        self.began_private = secrecy::may_be_private(&self.context, &self.params);
+        self.began_private = secrecy::may_be_private(&self.context, &self.params).await?;
         let private = self.began_private.then_some(true);
         let first = PutBlocks {
             upload: self.key.clone(),

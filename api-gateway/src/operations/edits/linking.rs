@@ -127,7 +127,7 @@ impl Operations {
             privacy: name.private.then_some(Privacy::Private),
             ..PinOptions::default()
         };
-        let is_known = self.has_had_private() && self.is_within_private(user.requester().as_ref(), &cid).await?;
+        let is_known = self.has_had_private().await? && self.is_within_private(user.requester().as_ref(), &cid).await?;
         let request = PinRequest {
             options,
             requester: requester.clone(),
