@@ -99,6 +99,21 @@ async fn recover(
         after = last.id;
         builder.put_objects(objects).await?;
     }
+    // An earlier state may list a purge or a removal whose content has been pinned again since.
+    if arguments.from.is_none() {
+        copy_removals(state, &mut builder).await?;
+    }
     let pins = builder.finish(&initial).await?;
     Ok(Some((replacement, initial, pins)))
+}
+
+/// Users can then still undo them, and a peer that rejoins learns which of its pins were private.
+async fn copy_removals(state: &OfflineState, builder: &mut StateBuilder) -> Result<()> {
+    let mut after = 0;
+    loop {
+        let (ids, removals): (Vec<i64>, Vec<_>) = state.list_removals(after).await?.into_iter().unzip();
+        let Some(last) = ids.last() else { return Ok(()) };
+        after = *last;
+        builder.put_removals(&removals, &state.facts().accounts).await?;
+    }
 }

@@ -109,6 +109,11 @@ impl OfflineState {
         self.state.list_objects_dry_run(after, CHUNK_PINS).await
     }
 
+    /// Lists removals whose ID is above `after`, oldest first. The list is empty if there are no further removals.
+    pub async fn list_removals(&self, after: i64) -> Result<Vec<(i64, types::Removal)>> {
+        self.state.list_removals_dry_run(after).await
+    }
+
     /// Rolls back the applied entries and closes the files.
     pub async fn close(self) {
         self.state.close().await;

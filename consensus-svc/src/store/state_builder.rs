@@ -104,6 +104,13 @@ impl StateBuilder {
         self.written(objects.len()).await
     }
 
+    /// Adds removals, oldest first.
+    pub async fn put_removals(&mut self, removals: &[types::Removal], accounts: &types::Accounts) -> Result<()> {
+        self.writer.rows.put_removals(removals, accounts).await?;
+        self.writer.rows.flush().await?;
+        self.written(removals.len()).await
+    }
+
     /// Records that rows were written, and commits the transaction if it has become large.
     async fn written(&mut self, rows: usize) -> Result<()> {
         self.uncommitted += rows;

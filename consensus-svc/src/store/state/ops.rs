@@ -57,6 +57,11 @@ pub enum Op {
         limit: usize,
         done: oneshot::Sender<Result<Vec<types::PinObject>>>,
     },
+    /// Like `List`, for removals.
+    ListRemovals {
+        after: i64,
+        done: oneshot::Sender<Result<Vec<(i64, types::Removal)>>>,
+    },
     /// Adds the next pins to the census.
     Count {
         done: oneshot::Sender<Result<()>>,

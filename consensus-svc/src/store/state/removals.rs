@@ -72,6 +72,14 @@ impl Rows {
         self.keep_within_limit(removals).await
     }
 
+    /// Returns some removals with their IDs, the oldest first.
+    pub async fn removals_after(&mut self, after: i64) -> Result<Vec<(i64, Removal)>> {
+        let query = sqlx::query("SELECT v, sum, id FROM removed_requests WHERE id > ? ORDER BY id LIMIT +?");
+        let rows = query.bind(after).bind(PAGE_ROWS).fetch_all(&mut self.connection).await;
+        let rows = rows.map_err(Error::sqlite("list the removed pins"))?;
+        rows.iter().map(|row| Ok((field(row, 2)?, removal_in(row)?))).collect()
+    }
+
     /// Keeps a removal from replacing that of an earlier account with the same name. The column is only part of the key.
     async fn set_aside(&mut self, removal: &Removal, since_seconds: i64) -> Result<()> {
         let sql =

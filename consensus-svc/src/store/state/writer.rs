@@ -78,6 +78,10 @@ impl Writer {
                     let result = objects::objects_after(&mut self.rows.connection, after, limit).await;
                     self.answer(done, result)
                 }
+                Op::ListRemovals { after, done } => {
+                    let result = self.rows.removals_after(after).await;
+                    self.answer(done, result)
+                }
                 Op::Count { done } => {
                     let result = self.count_next_pins().await;
                     self.answer(done, result)
