@@ -11,6 +11,7 @@ use pinfold_common::address::{host_port, multiaddr_of, parse_multiaddr, peer_of}
 use pinfold_common::config::File;
 use pinfold_common::ids::parse_peer_id;
 use pinfold_common::model::factors::Factors;
+use pinfold_common::program::used_disk;
 use pinfold_common::rpc::channel::Hints;
 use pinfold_common::security::identity::Identity;
 use pinfold_common::security::tls::{ClusterSecret, ServiceKind};
@@ -103,6 +104,8 @@ pub struct Config {
     pub is_witness: bool,
     /// Whether this peer stores content, and does so in Kubo.
     pub stores_in_kubo: bool,
+    /// Whether an embedded node has used one of the data disks.
+    pub has_used_disk: bool,
     pub raft: RaftConfig,
     /// Maximum number of voters. Further members are learners.
     pub max_voters: usize,
@@ -202,6 +205,7 @@ impl Config {
             },
             follower_mode: file.bool("cluster.follower_mode")?,
             is_witness: file.bool("cluster.witness")?,
+            has_used_disk: used_disk::is_used(file)?,
             stores_in_kubo: file.string("ipfs.backend")? == "kubo" && !file.bool("cluster.witness")?,
             raft: raft_config(file)?,
             repin: repin_config(file)?,

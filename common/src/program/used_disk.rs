@@ -56,7 +56,8 @@ fn is_embedded(file: &File) -> Result<bool> {
     Ok(file.string("ipfs.backend")? == "embedded")
 }
 
-fn is_used(file: &File) -> Result<bool> {
+/// Whether the embedded node of this peer would find a store on one of its disks.
+pub fn is_used(file: &File) -> Result<bool> {
     let mut folders = file.strings("ipfs.embedded.disks")?;
     folders.push(file.string("ipfs.embedded.folder")?);
     Ok(is_embedded(file)? && folders.iter().any(|folder| has_store(&file.folder().join(folder))))

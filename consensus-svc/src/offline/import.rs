@@ -63,7 +63,8 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     let replacement = Replacement::begin(folder.path())?;
     let mut initial = new_cluster(config, LogId { term: TERM, node: 0, index: PINS_INDEX }, 1);
     initial.accounts = accounts;
-    let has_stored_content = || !config.stores_in_kubo && config.folder.join(TRACKER_FOLDER).exists();
+    let has_stored_content =
+        || config.has_used_disk || (!config.stores_in_kubo && config.folder.join(TRACKER_FOLDER).exists());
     keep_mark_of_privacy(&mut initial, has_had_private.unwrap_or_else(has_stored_content));
     initial.names = crate::names::after_restore(&names);
     let name = path.unwrap_or(Path::new("stdin"));
