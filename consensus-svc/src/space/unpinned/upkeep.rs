@@ -174,7 +174,11 @@ async fn end_pinned(cluster: &Cluster, term: u64, awaited: &[UploaderPin], unsto
     awaited_at.extend(awaited.iter().filter(|pin| !pin.only_root).map(|pin| (pin.cid().clone(), pin.index)));
     let cids: Vec<CidBytes> = awaited_at.keys().cloned().collect();
     let mut pins = cluster.state.get_many(&cids).await.map_err(unreadable)?;
-    pins.retain(|_, pin| has_records && Requests::without_labels(pin).of_user(user).next().is_some());
+    // A restore may bring back a request that has expired long ago.
+    let now = Timestamp::now().seconds;
+    pins.retain(|_, pin| {
+        has_records && Requests::without_labels(pin).of_user(user).any(|request| !request.needs.expiry.has_passed(now))
+    });
 
     let asked = pins.values().filter(|pin| pin.stored || unstored == Unstored::Ask);
     let asked: Vec<Awaited> = asked.map(|pin| Awaited::by(user, pin)).collect();
