@@ -37,7 +37,7 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
         only_wait: false,
     };
     let label = Members::for_results(client).await.label(peer);
-    warn_of_unpinned_content(client, peer).await;
+    warn_of_content_left_behind(client, peer).await;
     let mut shown = None;
     let mut last_reply = Instant::now();
     let mut last_error = String::new();
@@ -73,7 +73,7 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
 }
 
 /// Only pins move to other peers. The removal does not depend on this check, because the peer may be gone already.
-async fn warn_of_unpinned_content(client: &Client, peer: &PeerId) {
+async fn warn_of_content_left_behind(client: &Client, peer: &PeerId) {
     const WARNING: &str = "warning: content without a pin is not copied, and stays only on the disk of this peer.";
     let mut only_copies = 0;
     let listing = unfinished::list(client, |upload| {
@@ -83,14 +83,18 @@ async fn warn_of_unpinned_content(client: &Client, peer: &PeerId) {
     let _ = tokio::time::timeout(VERDICT_TIMEOUT, listing).await;
     if only_copies > 0 {
         let uploads = output::count(only_copies, "upload");
-        return output::note(format_args!("{WARNING} It has the only copy of {uploads}; see `ctl uploads ls`."));
+        output::note(format_args!("{WARNING} It has the only copy of {uploads}; see `ctl uploads ls`."));
     }
 
-    // While a member has 0.5.0, most such content is not listed.
     let asked = tokio::time::timeout(VERDICT_TIMEOUT, client.cluster().summary(SummaryRequest {})).await;
     let Ok(Ok(summary)) = asked else { return };
     let findings = summary.into_inner().verdict.unwrap_or_default().findings;
-    for finding in findings.iter().filter(|finding| finding.kind == "unpinned" && finding.peer_id == peer.to_bytes()) {
-        output::note(format_args!("{WARNING} {}", finding.what));
+    for finding in findings.iter().filter(|finding| finding.peer_id == peer.to_bytes()) {
+        match finding.kind.as_str() {
+            // While a member has 0.5.0, most such content is not listed.
+            "unpinned" if only_copies == 0 => output::note(format_args!("{WARNING} {}", finding.what)),
+            "approval" | "inherited" => output::note(format_args!("{WARNING} {} {}", finding.what, finding.action)),
+            _ => {}
+        }
     }
 }
