@@ -3,8 +3,8 @@
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};
-use pinfold_tests::cluster::{TIMEOUT, TestCluster};
-use pinfold_tests::stored;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
+use pinfold_tests::{process, stored};
 
 use super::{Machine, copy_folder, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_ready};
 
@@ -58,6 +58,15 @@ async fn a_name_that_becomes_private_hides_the_version_that_a_restore_has_lost()
     let gateway = cluster.port(0, "ipfs.gateway");
     let status = async || Request::line(&format!("GET /ipfs/{lost}?format=raw")).send(&gateway).await.unwrap().status;
     eventually("the refusal", || async { progress(status().await) == 404 }).await;
+}
+
+/// Runs a command of `consensus-svc state` on the stopped first peer, and starts that peer.
+async fn change_state(cluster: &TestCluster, arguments: &[&str]) {
+    let peer = cluster.peer(0);
+    let mut command = std::process::Command::new(programs().path("consensus-svc").unwrap());
+    process::run(command.arg("--config").arg(&peer.folder).arg("state").args(arguments));
+    peer.resume().await;
+    peer.wait_ready(TIMEOUT, |_| {}).await.unwrap();
 }
 
 /// Adds a file of two blocks. Returns the CID and the content.
@@ -221,6 +230,36 @@ async fn a_held_pin_that_exceeds_the_quota_keeps_its_content_when_it_is_pinned_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_import_on_a_new_machine_keeps_a_removed_private_pin_private() {
+    let cluster = start(1).await;
+    let first = &cluster.peer(0).folder;
+    upload_to(&cluster, &[0], 3).await;
+    let export = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(export.path(), cluster.ctl_prints(0, &["state", "export"]).await).unwrap();
+    let (removed, _) = add_file(&cluster, &["--private"]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &removed]).await;
+    lose_machine(&cluster).await;
+    change_state(&cluster, &["import", "--force", export.path().to_str().unwrap()]).await;
+
+    ctl_prints(first, &["pin", "add", "--wait", &removed]).await;
+
+    assert!(is_listed_as_private(&cluster, &removed).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_can_be_undone_after_a_recovery() {
+    let cluster = start(1).await;
+    let (removed, _) = add_file(&cluster, &["--private"]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", &removed]).await;
+    cluster.peer(0).stop().await;
+    change_state(&cluster, &["recover", "--force"]).await;
+
+    cluster.ctl_prints(0, &["pin", "restore", "--wait", &removed]).await;
+
+    assert!(is_listed_as_private(&cluster, &removed).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_public_pin_on_the_disk_of_a_lost_machine_is_public_when_it_is_pinned_again() {
     let cluster = start(1).await;
     let backup = save_pinset(&cluster).await;
@@ -331,6 +370,8 @@ async fn the_purge_of_one_user_spares_what_a_restore_has_lost_on_a_peer_that_rej
     eventually("the purge of the administrator", || async { !progress(left()).contains(&2) }).await;
     assert_eq!(left(), [1]);
     assert!(ctl_prints(first, &["approve"]).await.contains(&only));
+    let removal = ctl_prints(first, &["peers", "rm", "peer1"]).await;
+    assert!(removal.contains("warning") && removal.contains("for approval"), "{removal}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
