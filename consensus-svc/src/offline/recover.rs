@@ -36,6 +36,7 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &RecoverArgs)
     if let Some(old) = old {
         eprintln!("the old state is in {}", old.display());
     }
+    eprintln!("content that became private after this state is public again; make it private once more");
     eprintln!("next: start this peer, run `ctl peers invite` here, and `ctl rejoin <invitation>` on every other peer");
     Ok(())
 }
@@ -99,7 +100,7 @@ async fn recover(
         after = last.id;
         builder.put_objects(objects).await?;
     }
-    // An earlier state may list a purge or a removal whose content has been pinned again since.
+    // An earlier state may list a removal whose content has been pinned again since.
     if arguments.from.is_none() {
         copy_removals(state, &mut builder).await?;
     }
@@ -111,9 +112,11 @@ async fn recover(
 async fn copy_removals(state: &OfflineState, builder: &mut StateBuilder) -> Result<()> {
     let mut after = 0;
     loop {
-        let (ids, removals): (Vec<i64>, Vec<_>) = state.list_removals(after).await?.into_iter().unzip();
+        let (ids, mut removals): (Vec<i64>, Vec<_>) = state.list_removals(after).await?.into_iter().unzip();
         let Some(last) = ids.last() else { return Ok(()) };
         after = *last;
+        // The peers would repeat a purge in the new log, although its blocks may belong to other content by now.
+        removals.retain(|removal| !removal.purged);
         builder.put_removals(&removals, &state.facts().accounts).await?;
     }
 }
