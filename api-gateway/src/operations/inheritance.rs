@@ -14,11 +14,12 @@ use pinfold_common::model::privacy;
 use pinfold_common::model::request::NOBODY;
 use pinfold_common::model::requests::is_direct;
 use pinfold_common::model::viewer::Viewer;
+use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::{Error, Result};
 use pinfold_proto::connector::KeepersCall;
-use pinfold_proto::consensus::Consistency;
+use pinfold_proto::consensus::{Consistency, UnpinnedCall};
 use pinfold_proto::ids::PeerBytes;
-use pinfold_proto::types::{DefaultPrivacy, Name, Pin, PublishName, Requester};
+use pinfold_proto::types::{DefaultPrivacy, Name, Pin, PublishName, Requester, Reservation};
 
 use super::Operations;
 use crate::auth::User;
@@ -28,6 +29,9 @@ use crate::index::{NameMatch, Query};
 
 /// Time for which requests share one search for private pins on silent peers.
 const OUTAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
+/// Limits of the search for private uploads on silent peers.
+const MAX_UPLOAD_PAGES: usize = 100;
+const LIST_DEADLINE: Duration = Duration::from_secs(20);
 
 #[derive(PartialEq)]
 struct Outage {
@@ -240,8 +244,11 @@ impl Operations {
             return Ok(false);
         }
         let all = keepers(&self.cluster, call).await;
+        if all.exist() || all.is_held_in_private {
+            return Ok(true);
+        }
         // A removed private folder may have had content that the user has published.
-        if all.exist() || (all.was_private && self.privacy_at_removal(requester, cid).await? != Some(Privacy::Public)) {
+        if all.was_private && self.privacy_at_removal(requester, cid).await? != Some(Privacy::Public) {
             return Ok(true);
         }
 
@@ -255,8 +262,11 @@ impl Operations {
         Ok(false)
     }
 
-    /// Whether all copies of a private pin may be on silent peers.
+    /// Whether all copies of a private pin or upload may be on silent peers.
     async fn has_private_only_on(&self, outage: Outage) -> Result<bool> {
+        if outage.silent.len() >= self.cluster.view().peerset.storing().count() {
+            return Ok(true);
+        }
         let mut last = self.last_outage.lock().await;
         if let Some(known) =
             last.as_ref().filter(|known| known.outage == outage && known.checked.elapsed() < OUTAGE_CHECK_PAUSE)
@@ -267,9 +277,31 @@ impl Operations {
         let viewer = outage.tenant.clone().map_or(Viewer::Anonymous, Viewer::Tenant);
         let silent = outage.silent.iter().cloned().map(PeerBytes::from).collect();
         let query = Query { viewer, private_only_on: Some(silent), ..Query::default() };
-        let hides_private = self.find_private(query, |pin| pin.stored).await?.unwrap_or(true);
+        let hides_private = self.find_private(query, |pin| pin.stored).await?.unwrap_or(true)
+            || self.has_private_upload_only_on(&outage).await?;
         *last = Some(CheckedOutage { outage, checked: Instant::now(), hides_private });
         Ok(hides_private)
+    }
+
+    /// Assumes so if there are too many uploads without a pin to tell.
+    async fn has_private_upload_only_on(&self, outage: &Outage) -> Result<bool> {
+        let mut space = self.cluster.space().max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let is_hidden = |upload: &Reservation| {
+            upload.private && upload.copies.iter().all(|copy| outage.silent.contains(&copy.peer_id))
+        };
+        let mut after = None;
+        for _ in 0..MAX_UPLOAD_PAGES {
+            let request = UnpinnedCall { user: outage.tenant.clone(), peer_id: Vec::new(), after };
+            let page = call("list the uploads", LIST_DEADLINE, space.unpinned(request)).await?;
+            if page.reservations.iter().any(is_hidden) {
+                return Ok(true);
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Whether the user has a private request with this name, or with no name and this file name.

@@ -129,13 +129,12 @@ impl Holds {
         let was_private = user.is_none()
             && (node.store().has_removed_private(cid).await?
                 || (request.for_consent && node.store().was_released_in_private(cid).await?));
-        let was_private = was_private
-            || self.has_lost_private(node, holders.pins(), user).await?
-            || (holders.pins().is_empty() && node.store().has_lost_privacy(cid).await?);
+        let was_private = was_private || (holders.pins().is_empty() && node.store().has_lost_privacy(cid).await?);
         Ok(KeepersReply {
             pins: pins.iter().take(MAX_KEEPING_PINS).map(Cid::to_bytes).collect(),
             uploads: holds.iter().map(|hold| record_of(hold).id).collect(),
             was_private,
+            is_held_in_private: self.has_lost_private(node, holders.pins(), user).await?,
             is_unsure: node.store().may_lack_holders(cid).await? && self.has_unfinished_pin().await?,
         })
     }

@@ -16,6 +16,8 @@ pub struct Keepers {
     pub uploads: Vec<u64>,
     /// The block is left from private content that has been removed.
     pub was_private: bool,
+    /// A private pin that the pinset has lost has the block.
+    pub is_held_in_private: bool,
     /// The IDs of the peers that have not answered, or cannot tell.
     pub silent: Vec<Vec<u8>>,
 }
@@ -40,6 +42,7 @@ pub async fn keepers(cluster: &Cluster, call: &KeepersCall) -> Keepers {
                 all.pins.extend(reply.pins);
                 all.uploads.extend(reply.uploads);
                 all.was_private |= reply.was_private;
+                all.is_held_in_private |= reply.is_held_in_private;
                 if reply.is_unsure {
                     all.silent.push(peer.peer_id.to_bytes());
                 }
