@@ -75,7 +75,8 @@ pub async fn refuse_beside_kubo(peers: PeersHandle) -> pinfold_common::Result<()
 async fn follow_cluster(node: &EmbeddedNode, peers: PeersHandle) {
     let mut views = peers.subscribe();
     loop {
-        node.set_cluster_has_private(views.borrow_and_update().has_private);
+        let view = views.borrow_and_update().clone();
+        node.set_cluster_has_private(view.has_private || view.is_starting);
         if views.changed().await.is_err() {
             return;
         }

@@ -228,7 +228,7 @@ pub struct View {
     pub has_private: bool,
     /// Whether there may also be private uploads without a pin, or private removals.
     pub has_had_private: bool,
-    /// Whether consensus-svc has not been ready since this service started. Both facts about privacy may then be wrong.
+    /// Whether consensus-svc has not been ready since it or this service started. Both facts about privacy may then be wrong.
     pub is_starting: bool,
 }
 
@@ -380,6 +380,7 @@ impl Follower {
         let view = View {
             leader: None,
             ready: false,
+            is_starting: true,
             not_ready_reason: match error.code {
                 Code::Unavailable | Code::OutcomeUnknown => format!("consensus-svc does not respond: {error}"),
                 _ => error.to_string(),
