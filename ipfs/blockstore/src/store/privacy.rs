@@ -97,6 +97,14 @@ impl Store {
         self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
     }
 
+    /// Whether any block is left from a private pin or upload that has ended. This reads the rows of all garbage.
+    pub async fn has_private_garbage(&self) -> Result<bool> {
+        let query = "SELECT EXISTS (SELECT 1 FROM blocks INDEXED BY garbage
+            WHERE holds = 0 AND size IS NOT NULL AND released_at > ? AND private AND NOT was_public)";
+        let query = sqlx::query_scalar(query).bind(RESCUED_AT);
+        self.shared.run("look for garbage", query.fetch_one(&self.shared.database.readers)).await
+    }
+
     /// Whether a rebuild has found a block, and nothing has said since whether it is public. A new upload that holds it does
     /// not change that.
     pub async fn has_lost_privacy(&self, cid: &Cid) -> Result<bool> {
