@@ -1,12 +1,15 @@
 //! What becomes of the content that a restored pinset lacks, or asks less of.
 
+use std::path::Path;
+
+use pinfold_common::machine::member::REJOINED_FILE;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::{process, stored};
 
-use super::{Machine, copy_folder, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_ready};
+use super::{Machine, copy_folder, ctl, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_ready};
 
 /// Returns the ID of a new state backup of the first peer.
 async fn save_pinset(cluster: &TestCluster) -> String {
@@ -71,12 +74,16 @@ async fn change_state(cluster: &TestCluster, arguments: &[&str]) {
 
 /// Adds a file of two blocks. Returns the CID and the content.
 async fn add_file(cluster: &TestCluster, options: &[&str]) -> (String, Vec<u8>) {
+    add_file_at(&cluster.peer(0).folder, options).await
+}
+
+async fn add_file_at(folder: &Path, options: &[&str]) -> (String, Vec<u8>) {
     let local = tempfile::tempdir().unwrap();
     let path = local.path().join("file");
     let content = stored::file(&[1, 2]);
     std::fs::write(&path, &content).unwrap();
     let add = [&["add", "-Q", "--wait", path.to_str().unwrap()], options, &stored::PIECE_ARGUMENTS[..]].concat();
-    let added = ctl_prints(&cluster.peer(0).folder, &add).await;
+    let added = ctl_prints(folder, &add).await;
     let cid = added.split_whitespace().find(|word| word.starts_with("bafy") || word.starts_with("Qm")).unwrap();
     (cid.to_owned(), content)
 }
@@ -257,6 +264,53 @@ async fn a_removal_can_be_undone_after_a_recovery() {
     cluster.ctl_prints(0, &["pin", "restore", "--wait", &removed]).await;
 
     assert!(is_listed_as_private(&cluster, &removed).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_on_a_peer_that_was_down_publishes_no_private_content_of_one_that_rejoins() {
+    for has_public_removal in [false, true] {
+        let cluster = start(3).await;
+        let (first, second) = (&cluster.peer(0).folder, &cluster.peer(1).folder);
+        let on_second = ["--replication=1", "--allocations=peer1"];
+        if has_public_removal {
+            let (cid, _) = add_file(&cluster, &on_second).await;
+            ctl_prints(first, &["pin", "rm", "--wait", &cid]).await;
+        }
+        cluster.settle().await;
+        cluster.peer(0).stop().await;
+        cluster.leader(&[1, 2]).await;
+        let (cid, _) = add_file_at(second, &[&on_second[..], &["--private"]].concat()).await;
+        if !has_public_removal {
+            ctl_prints(second, &["pin", "rm", "--no-status", &cid]).await;
+            eventually("the unpin", || async { !ctl(second, &["status", &cid]).await.1.contains("UNPIN_QUEUED") })
+                .await;
+        }
+        cluster.peer(1).stop().await;
+        cluster.peer(2).stop().await;
+        change_state(&cluster, &["recover", "--force"]).await;
+        ctl_prints(second, &["rejoin", "--force", &invite(&cluster, &[]).await]).await;
+        cluster.peer(1).resume().await;
+        wait_until_ready(second).await;
+        eventually("the comparison", || async { !second.join(REJOINED_FILE).exists() }).await;
+
+        ctl_prints(second, &["pin", "add", "--no-status", "--replication=1", &cid]).await;
+
+        let listed = ctl_prints(second, &["pin", "ls", &cid]).await;
+        assert!(listed.to_lowercase().contains("private"), "{has_public_removal}: {listed}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_keeps_no_purge_that_the_peers_would_repeat() {
+    let cluster = start(1).await;
+    let (purged, _) = add_file(&cluster, &[]).await;
+    cluster.ctl_prints(0, &["pin", "rm", "--wait", "--purge", &purged]).await;
+    assert!(cluster.ctl_prints(0, &["pin", "ls", "--removed"]).await.contains(&purged));
+    cluster.peer(0).stop().await;
+
+    change_state(&cluster, &["recover", "--force"]).await;
+
+    assert!(!cluster.ctl_prints(0, &["pin", "ls", "--removed"]).await.contains(&purged));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -144,6 +144,22 @@ async fn a_part_of_private_content_is_not_pinned_in_public_while_its_peer_is_dow
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_part_of_a_private_upload_or_of_a_pin_on_every_peer_is_not_published_while_its_peers_are_down() {
+    let cluster = TestCluster::start(2).await;
+    add(&cluster, &[1, 2], &["--private", "--replication=-1"]).await;
+    let holder = format!("user-allocations={}&replication=1", cluster.peer(1).peer_id);
+    let options = format!("{}&{holder}&private=true&no-pin=true", stored::AS_PIECES);
+    assert_eq!(cluster.rest(0).add(&options, "file", &stored::file(&[3, 4])).await.status, 200);
+    cluster.settle().await;
+
+    for (peer, piece) in [(1, 3), (0, 1)] {
+        cluster.peer(peer).service(ServiceKind::Connector).unwrap().stop().await;
+        let refusal = cluster.rest(0).post(&format!("/pins/{}?replication=-1", piece_cid(piece))).await;
+        assert!(refusal.status >= 400 && refusal.text().contains("--public"), "{piece}: {}", refusal.text());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_read_asks_no_router_while_the_peer_of_a_private_pin_is_down() {
     let heard = Arc::new(Mutex::new(Vec::new()));
     let recorder = heard.clone();
