@@ -8,6 +8,7 @@ use pinfold_common::formats::departure::COPYING;
 use pinfold_common::idle::doze;
 use pinfold_common::ids::peer_from_bytes;
 use pinfold_common::machine::terminal::shell_word;
+use pinfold_common::model::phrases;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Error, Result};
 use pinfold_proto::types;
@@ -17,7 +18,7 @@ use super::checks::{check_no_only_copy, is_only_voter};
 use super::departure::{Condition, POLL_INTERVAL, remove_if_quorum_remains};
 use super::pinned_everywhere::EverywhereCheck;
 use super::supervise::add_second_voter;
-use crate::cluster::{Leader, unreadable};
+use crate::cluster::{Cluster, Leader, holdings, unreadable};
 use crate::pinset::PeerTable;
 
 /// Carries out removals while this peer leads, one at a time, until `shutdown`.
@@ -114,6 +115,20 @@ impl Removal {
                 shell_word(&peers.name(row.peer_id()))
             )));
         }
-        self.everywhere.advance(membership, peers, row).await
+        self.everywhere.advance(membership, peers, row).await?;
+        check_no_held_unpins(cluster, peers, row).await
+    }
+}
+
+/// Such content may be on no other peer. Some unpins come on hold only when their pins have moved away.
+async fn check_no_held_unpins(cluster: &Cluster, peers: &PeerTable, row: &types::Peer) -> Result<()> {
+    // A peer that is down can be removed, and 0.5.0 does not know the call.
+    match holdings::unapproved(cluster, peers, row.peer_id()).await {
+        Ok(0) | Err(_) => Ok(()),
+        Ok(held) => Err(Error::unavailable(format!(
+            "the peer keeps the content of {} for approval; `ctl approve` lists it, so pin what you want to keep, and \
+             approve the rest",
+            phrases::count(held, "unpin")
+        ))),
     }
 }

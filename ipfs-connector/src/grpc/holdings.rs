@@ -15,7 +15,9 @@ use pinfold_proto::connector::{
     ProvidesReply, RemaindersCall, RemaindersReply, RemoveBlockCall, RemoveBlockReply, VerifyCall,
 };
 use pinfold_proto::connector::{OverlapCall, OverlapReply};
-use pinfold_proto::connector::{PrivacyCall, PrivacyReply, SuspectsCall, SuspectsReply};
+use pinfold_proto::connector::{
+    PrivacyCall, PrivacyReply, SuspectsCall, SuspectsReply, UnapprovedCall, UnapprovedReply,
+};
 use pinfold_proto::ids::CidBytes;
 use pinfold_proto::types::Verification;
 use tokio::sync::mpsc;
@@ -113,6 +115,11 @@ impl Holdings for HoldingsService {
             })
             .collect();
         Ok(Response::new(LacksReply { lacks: stream::iter(asked).buffered(PARALLEL).collect().await }))
+    }
+
+    async fn unapproved(&self, request: Request<UnapprovedCall>) -> Result<Response<UnapprovedReply>, Status> {
+        self.0.tracker.wait_for_index(request.get_ref().min_index).await;
+        Ok(Response::new(UnapprovedReply { count: self.0.tracker.count_held().await? }))
     }
 
     async fn remainders(&self, request: Request<RemaindersCall>) -> Result<Response<RemaindersReply>, Status> {

@@ -1,6 +1,7 @@
 //! What becomes of the content that a restored pinset lacks, or asks less of.
 
 use std::path::Path;
+use std::process::Stdio;
 
 use pinfold_common::machine::member::REJOINED_FILE;
 use pinfold_common::security::tls::ServiceKind;
@@ -8,6 +9,7 @@ use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
 use pinfold_tests::{process, stored};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{Machine, copy_folder, ctl, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_ready};
 
@@ -136,6 +138,40 @@ async fn a_pin_that_is_direct_again_keeps_its_other_blocks() {
 
     crate::pinning::settled(&cluster, 0, &cid, 1).await;
     assert_removal_is_held(&cluster, &cid).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_removal_of_a_peer_waits_for_the_approval_of_a_copy_that_a_restore_has_weakened() {
+    let cluster = start(2).await;
+    let (first, second) = (&cluster.peer(0).folder, &cluster.peer(1).folder);
+    let on_second = ["--replication=1", "--allocations=peer1"];
+    let (cid, _) = add_file(&cluster, &[&on_second[..], &["--expire-in=1h"]].concat()).await;
+    let backup = save_pinset(&cluster).await;
+    ctl_prints(first, &["pin", "add", "--wait", "--expire-in=never", &cid]).await;
+    cluster.settle().await;
+    cluster.peer(1).stop().await;
+    restore_pinset(&cluster, &backup).await;
+    ctl_prints(second, &["rejoin", "--force", &invite(&cluster, &[]).await]).await;
+    cluster.peer(1).resume().await;
+    wait_until_ready(second).await;
+    crate::pinning::settled(&cluster, 0, &cid, 1).await;
+
+    let mut removal = crate::daemon::ctl(first, &["peers", "rm", "peer1"], &[]);
+    let mut removal = removal.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut lines = BufReader::new(removal.stderr.take().unwrap()).lines();
+    let mut until_printed = async |text: &str| {
+        while let Some(line) = tokio::time::timeout(2 * TIMEOUT, lines.next_line()).await.unwrap().unwrap() {
+            if line.contains(text) {
+                return;
+            }
+        }
+        panic!("the removal has ended without printing {text:?}");
+    };
+
+    until_printed("approve the rest").await;
+    assert_eq!(stored::intact(cluster.peer(1), &[1, 2]), [1, 2]);
+    ctl_prints(first, &["approve", &cid]).await;
+    until_printed("| removed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -424,7 +460,7 @@ async fn the_purge_of_one_user_spares_what_a_restore_has_lost_on_a_peer_that_rej
     eventually("the purge of the administrator", || async { !progress(left()).contains(&2) }).await;
     assert_eq!(left(), [1]);
     assert!(ctl_prints(first, &["approve"]).await.contains(&only));
-    let removal = ctl_prints(first, &["peers", "rm", "peer1"]).await;
+    let removal = ctl_prints(first, &["peers", "rm", "--force", "peer1"]).await;
     assert!(removal.contains("warning") && removal.contains("for approval"), "{removal}");
 }
 
