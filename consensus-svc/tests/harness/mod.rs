@@ -205,6 +205,7 @@ pub struct Peer {
     /// The settings of `file` that differ from the defaults.
     settings: Overrides,
     monitor_end: Shutdown,
+    monitor_server: JoinHandle<pinfold_common::Result<()>>,
     running: Option<(Shutdown, JoinHandle<Result<(), Error>>)>,
 }
 
@@ -249,7 +250,7 @@ impl Cluster {
         let tls = |service| Tls::of_peer(folder.path(), WIRE_VERSION, &self.secret, &identity, service).unwrap();
         let fake = FakeMonitor(self.monitors.clone());
         let routes = Routes::new(MonitorServer::new(fake.clone())).add_service(AllocationServer::new(fake));
-        tokio::spawn(server::serve(
+        let monitor_server = tokio::spawn(server::serve(
             monitor,
             tls(ServiceKind::Monitor),
             Arc::new(Everybody),
@@ -270,6 +271,7 @@ impl Cluster {
             file,
             settings,
             monitor_end,
+            monitor_server,
             running: None,
         }
     }
@@ -388,6 +390,8 @@ impl Peer {
     /// Stops the fake monitor of this peer.
     pub async fn stop_monitor(&mut self) {
         self.monitor_end.trigger();
+        // Open connections are still served after the port has closed.
+        (&mut self.monitor_server).await.unwrap().unwrap();
         let port = self.file.multiaddr("services.monitor.listen_multiaddress").unwrap();
         let address = pinfold_common::address::host_port(&port).unwrap();
         eventually("the monitor is gone", || async { tokio::net::TcpStream::connect(&address).await.is_err() }).await;
