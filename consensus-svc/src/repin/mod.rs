@@ -102,7 +102,10 @@ impl Repin {
     pub fn stopped(&self) -> Option<String> {
         match &self.status.lock().gate {
             Some(Gate::Stopped(why)) => Some(why.clone()),
-            Some(Gate::Open | Gate::Disabled | Gate::Paused | Gate::Incomplete(_) | Gate::Waiting(_)) | None => None,
+            Some(
+                Gate::Open | Gate::Disabled | Gate::Paused | Gate::Incomplete(_) | Gate::Waiting(_) | Gate::Replacing,
+            )
+            | None => None,
         }
     }
 

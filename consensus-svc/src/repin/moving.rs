@@ -120,7 +120,12 @@ impl Mover {
         }
         let allowed_by_rate = match &gate {
             Gate::Open => self.budget.available(pins_per_second(repin, &facts), Instant::now()),
-            Gate::Disabled | Gate::Paused | Gate::Stopped(_) | Gate::Incomplete(_) | Gate::Waiting(_) => 0,
+            Gate::Disabled
+            | Gate::Paused
+            | Gate::Stopped(_)
+            | Gate::Incomplete(_)
+            | Gate::Waiting(_)
+            | Gate::Replacing => 0,
         };
         let allowance = repin.allowance(allowed_by_rate);
         let available = allowance.pins;
@@ -137,7 +142,7 @@ impl Mover {
                 status.report();
             }
             let pause_factor = match gate {
-                Gate::Open | Gate::Waiting(_) => SURVEY_PAUSE_FACTOR,
+                Gate::Open | Gate::Waiting(_) | Gate::Replacing => SURVEY_PAUSE_FACTOR,
                 Gate::Disabled | Gate::Paused | Gate::Stopped(_) | Gate::Incomplete(_) => BLOCKED_SURVEY_PAUSE_FACTOR,
             };
             return started.elapsed() * pause_factor;
@@ -198,7 +203,12 @@ impl Mover {
         if status.gate.as_ref() != Some(&gate) {
             match &gate {
                 Gate::Stopped(why) => tracing::error!(why, "re-pinning has stopped; to continue: ctl repin resume"),
-                Gate::Open | Gate::Disabled | Gate::Paused | Gate::Incomplete(_) | Gate::Waiting(_) => {
+                Gate::Open
+                | Gate::Disabled
+                | Gate::Paused
+                | Gate::Incomplete(_)
+                | Gate::Waiting(_)
+                | Gate::Replacing => {
                     tracing::info!(?gate, "the status of re-pinning changed")
                 }
             }

@@ -110,6 +110,7 @@ impl Status {
                 (Phase::Waiting, format!("{what}: {named}{more}; to continue without them: ctl repin resume"))
             }
             Some(Gate::Waiting(count)) => (Phase::Waiting, format!("more peers may have failed: {count}")),
+            Some(Gate::Replacing) => (Phase::Waiting, "a peer is taking the place of another one".to_owned()),
             Some(Gate::Open) if self.is_moving => (Phase::Moving, String::new()),
             Some(Gate::Open) => (Phase::Idle, String::new()),
         }

@@ -117,7 +117,7 @@ impl World {
                 self.totals.stops += 1;
                 return;
             }
-            Gate::Disabled | Gate::Paused | Gate::Incomplete(_) | Gate::Waiting(_) => return,
+            Gate::Disabled | Gate::Paused | Gate::Incomplete(_) | Gate::Waiting(_) | Gate::Replacing => return,
         }
         let is_needy = |pin: &&Arc<types::Pin>| moves::need(pin, &holders) != Need::Nothing;
         let mut needy: Vec<Arc<types::Pin>> = self.pins.iter().filter(is_needy).cloned().collect();

@@ -7,7 +7,7 @@ use pinfold_common::ids::parse_peer_id;
 use pinfold_proto::types::peer::State;
 
 use super::away::Assessment;
-use super::{AWAITED, PAUSED, STOP_LIFTED};
+use super::{AWAITED, PAUSED, STOP_LIFTED, heirs};
 use crate::pinset::PeerTable;
 
 /// Whether pins may move now. If not, contains the reason.
@@ -25,7 +25,12 @@ pub enum Gate {
     Incomplete(Vec<String>),
     /// This many members may have failed. Moves wait until that is certain, so that no pin is moved to a failed peer.
     Waiting(usize),
+    /// A peer has been removed, and its heir is about to be admitted. Its pins must not be copied to other peers.
+    Replacing,
 }
+
+/// Maximum time for which moves wait for the admission of an heir. The join may have been given up.
+const HEIR_WAIT: Duration = Duration::from_secs(30);
 
 /// Settings that determine when re-pinning stops.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,19 +43,25 @@ pub struct Rules {
     pub failure_domain: String,
 }
 
-/// The time at which moves began to wait because of suspected members.
+/// The times at which moves began to wait for suspected members, and for heirs.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct VerdictWait(Option<Instant>);
+pub struct VerdictWait {
+    suspects: Wait,
+    heirs: Wait,
+}
 
-impl VerdictWait {
-    /// Whether to wait longer. The wait ends after one grace period, even if further members have become suspected.
-    fn continues(&mut self, has_suspects: bool, grace: Duration, now: Instant) -> bool {
-        if !has_suspects {
+#[derive(Clone, Copy, Debug, Default)]
+struct Wait(Option<Instant>);
+
+impl Wait {
+    /// Whether to wait longer. The wait ends after `limit`, even if further reasons have come up.
+    fn continues(&mut self, has_reason: bool, limit: Duration, now: Instant) -> bool {
+        if !has_reason {
             self.0 = None;
             return false;
         }
         let since = *self.0.get_or_insert(now);
-        now.saturating_duration_since(since) < grace
+        now.saturating_duration_since(since) < limit
     }
 }
 
@@ -63,7 +74,8 @@ pub fn gate(
     wait: &mut VerdictWait,
     now: Instant,
 ) -> Gate {
-    let waits = wait.continues(!assessment.suspected.is_empty(), rules.grace, now);
+    let awaits_verdict = wait.suspects.continues(!assessment.suspected.is_empty(), rules.grace, now);
+    let awaits_heir = wait.heirs.continues(heirs::is_one_joining(peers, settings), HEIR_WAIT.min(rules.grace), now);
     if rules.is_disabled {
         return Gate::Disabled;
     }
@@ -79,7 +91,10 @@ pub fn gate(
     {
         return Gate::Stopped(why);
     }
-    if waits { Gate::Waiting(assessment.suspected.len()) } else { Gate::Open }
+    if awaits_heir {
+        return Gate::Replacing;
+    }
+    if awaits_verdict { Gate::Waiting(assessment.suspected.len()) } else { Gate::Open }
 }
 
 /// Returns the peers of a migrated cluster that have not joined yet.

@@ -42,6 +42,14 @@ pub fn replaced(peers: &PeerTable, settings: &BTreeMap<String, String>) -> Vec<P
     nodes.filter(|old| !old.witness).map(|old| old.peer_id().clone()).collect()
 }
 
+/// Whether a replaced peer has been removed, and neither its heir nor the peer itself has been admitted since.
+pub fn is_one_joining(peers: &PeerTable, settings: &BTreeMap<String, String>) -> bool {
+    records(settings).any(|(key, heir)| {
+        let is_gone = old_node(peers, key).is_some_and(|old| peers.member(old.peer_id()).is_none());
+        is_gone && parse_peer_id(heir).is_ok_and(|heir| peers.member(&heir.into()).is_none())
+    })
+}
+
 /// Leaves out the records of joins that are not complete, and of heirs that take no pins at the moment.
 pub fn due(peers: &PeerTable, settings: &BTreeMap<String, String>) -> Vec<Inheritance> {
     let judge = |(key, heir): (&String, &String)| {

@@ -15,7 +15,7 @@ use super::gate::{Gate, VerdictWait, gate};
 use super::moves::{Need, need};
 use super::settle::HolderChange;
 use super::sites::Sites;
-use super::{AWAITED, Holders, PAUSED, STOP_LIFTED, gate as gates, moves, settle};
+use super::{AWAITED, Holders, PAUSED, STOP_LIFTED, gate as gates, heirs, moves, settle};
 use crate::pinset::PeerTable;
 
 mod spreading;
@@ -278,6 +278,24 @@ fn moves_wait_for_new_suspicions_and_stop_when_paused_or_disabled() {
         |rules: &gates::Rules| gate(rules, &peers, &paused, &Assessment::default(), &mut VerdictWait::default(), now);
     assert_eq!(closed(&rules()), Gate::Paused);
     assert_eq!(closed(&gates::Rules { is_disabled: true, ..rules() }), Gate::Disabled);
+}
+
+#[test]
+fn no_pin_moves_between_the_removal_of_a_replaced_peer_and_the_admission_of_its_heir() {
+    let (now, heir) = (Instant::now(), Identity::generate().peer_id);
+    let settings = BTreeMap::from([(heirs::key(3), heir.to_string())]);
+    let at = |peers: &PeerTable, wait: &mut VerdictWait, seconds| {
+        gate(&rules(), peers, &settings, &Assessment::default(), wait, now + Duration::from_secs(seconds))
+    };
+    let mut wait = VerdictWait::default();
+    assert_eq!(at(&table(&[State::Healthy; 3]), &mut wait, 0), Gate::Open);
+
+    let mut peers = table(&[State::Healthy, State::Healthy, State::Removed]);
+    assert_eq!(at(&peers, &mut wait, 1), Gate::Replacing);
+    assert_eq!(at(&peers, &mut wait, 11), Gate::Open, "the heir may never come");
+
+    peers.rows.insert(4, types::Peer { node_id: 4, peer_id: heir.to_bytes(), ..types::Peer::default() });
+    assert_eq!(at(&peers, &mut VerdictWait::default(), 1), Gate::Open);
 }
 
 #[test]
