@@ -100,6 +100,7 @@ impl TestCluster {
         // This metric is valid even if the disk is full. A peer publishes its free space at the same time, unless its node
         // is still starting.
         this.wait_for_metric(PINQUEUE).await;
+        this.wait_for_connectors().await;
         if std::env::var_os("PINFOLD_KEEP").is_some() {
             let kept = this._folder.take().map(tempfile::TempDir::keep);
             eprintln!("kept: {kept:?}");
@@ -115,6 +116,19 @@ impl TestCluster {
                 let call = monitor::LatestMetricsCall { name: name.to_owned() };
                 let known = client.clone().latest_metrics(call).await.ok()?.into_inner().metrics;
                 (progress(known.len()) == self.len()).then_some(())
+            })
+            .await;
+        }
+    }
+
+    /// Waits until no monitor counts a connector as down. Before that, a pin may avoid the peer that it has asked for.
+    async fn wait_for_connectors(&self) {
+        for peer in &self.cluster.peers {
+            let client = monitor::monitor_client::MonitorClient::new(internal_channel(peer, ServiceKind::Monitor));
+            eventually("the connectors of all peers", || async {
+                let verdicts = client.clone().verdicts(monitor::VerdictsCall {}).await.ok()?.into_inner().verdicts;
+                let silent: Vec<String> = verdicts.into_iter().flat_map(|verdict| verdict.degraded).collect();
+                progress(silent).iter().all(|service| service != ServiceKind::Connector.name()).then_some(())
             })
             .await;
         }
