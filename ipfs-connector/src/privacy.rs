@@ -35,7 +35,7 @@ use crate::network::equivalent_cids;
 use crate::node::KUBO_CANNOT_HIDE;
 use crate::tracker::plan::item::{Item, Ownership};
 use crate::tracker::store::DueExposure;
-use crate::tracker::{NEEDS_APPROVAL, Tracker, provenance};
+use crate::tracker::{NEEDS_APPROVAL, Tracker, provenance, unlisted};
 
 const PAGE: u32 = 256;
 /// After a start, strangers wait at most this long for the changes that this peer has missed.
@@ -105,6 +105,7 @@ impl PrivacyFollower {
             self.follow_names(node, names),
             self.compare(node, peers.clone(), interval),
             self.follow_held(node, peers.clone()),
+            unlisted::follow(&self.tracker, node, peers.clone()),
             follow_cluster(node, peers)
         );
     }

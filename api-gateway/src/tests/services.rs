@@ -592,6 +592,7 @@ impl FakeServices {
             repair_bytes_per_second: 0,
             has_private: false,
             has_had_private: false,
+            with_unlisted_private: Vec::new(),
             is_starting: false,
         });
         FakeServices { secret, own, peers, accounts, consensus, monitor, connector }

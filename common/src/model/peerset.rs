@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::backoff::Backoff;
 use crate::files::{PRIVATE, read_small, write_atomically};
-use crate::ids::peer_from_bytes;
+use crate::ids::{peer_from_bytes, peers_from_bytes};
 use crate::model::spread;
 use crate::rpc::audience::{MemberStatus, Members};
 use crate::rpc::channel::{Channels, MAX_MESSAGE_BYTES, call, explain};
@@ -228,6 +228,8 @@ pub struct View {
     pub has_private: bool,
     /// Whether there may also be private uploads without a pin, or private removals.
     pub has_had_private: bool,
+    /// The members that may have private content which neither the pinset nor its removals list.
+    pub with_unlisted_private: Vec<PeerId>,
     /// Whether consensus-svc has not been ready since it or this service started. Both facts about privacy may then be wrong.
     pub is_starting: bool,
 }
@@ -245,6 +247,7 @@ impl TryFrom<WatchReply> for View {
             repair_bytes_per_second: reply.repair_bytes_per_second,
             has_private: reply.has_private,
             has_had_private: reply.has_had_private,
+            with_unlisted_private: peers_from_bytes(&reply.with_unlisted_private)?,
             is_starting: false,
         })
     }

@@ -7,6 +7,7 @@ use pinfold_proto::consensus::{
     AddPeerCall, AddPeerReply, DeparturesCall, DeparturesReply, DigestCall, DigestReply, DrainPeerCall, DrainPeerReply,
     RemovePeerCall, RemovePeerReply, StatusCall, StatusReply, WatchCall, WatchReply,
 };
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::{InvitationsCall, InvitationsReply};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -126,6 +127,10 @@ async fn watch(services: &Services, replies: mpsc::Sender<Result<WatchReply, Sta
                 repair_bytes_per_second,
                 has_private: facts.has_private,
                 has_had_private: facts.has_private || privacy::was_used(&facts.settings),
+                with_unlisted_private: PeerBytes::into_list(privacy::members_with_unlisted(
+                    &facts.settings,
+                    &facts.peers,
+                )),
             }
         };
         if last_sent.as_ref() != Some(&now) {

@@ -222,6 +222,9 @@ async fn admit_here(membership: &Membership, request: JoinCall, joiner: PeerId, 
         let mark = privacy::kubo_mark(&joiner.into(), request.stores_in_kubo);
         propose(cluster, term, Kind::Setting(mark)).await?;
     }
+    if privacy::was_used(&facts.settings) && (existing.is_none() || request.node_id == 0) {
+        propose(cluster, term, Kind::Setting(privacy::unlisted_mark(&joiner.into(), true))).await?;
+    }
 
     let peer = types::Peer {
         peer_id: joiner.to_bytes(),

@@ -116,11 +116,11 @@ struct OldState {
     has_had_private: Option<bool>,
 }
 
-/// The disks may have private content that the new state does not know. Without the mark, a new pin would publish it.
+/// The disks may have private content that the new state does not know. Without the marks, a new pin would publish it.
 pub fn keep_mark_of_privacy(initial: &mut InitialState, may_have_had_private: bool) {
     if may_have_had_private {
-        let mark = privacy::mark_of_use();
-        initial.settings.insert(mark.key, mark.value);
+        let marks = [privacy::mark_of_use(), privacy::unlisted_mark(initial.own.peer_id(), true)];
+        initial.settings.extend(marks.map(|mark| (mark.key, mark.value)));
     }
 }
 

@@ -24,6 +24,21 @@ pub fn was_used(settings: &BTreeMap<String, String>) -> bool {
     settings.contains_key(USED_KEY)
 }
 
+/// The setting that marks a peer whose disks may have private content that neither the pinset nor its removals list. A peer
+/// gets it when it joins or restores, and its connector removes it.
+fn unlisted_key(peer: &PeerBytes) -> String {
+    format!("privacy.unlisted.{}", hex::encode(peer.as_slice()))
+}
+
+pub fn unlisted_mark(peer: &PeerBytes, has_unlisted: bool) -> Setting {
+    Setting { key: unlisted_key(peer), value: if has_unlisted { "true" } else { "" }.to_owned() }
+}
+
+pub fn members_with_unlisted(settings: &BTreeMap<String, String>, peers: &PeerTable) -> Vec<PeerBytes> {
+    let is_marked = |peer: &&PeerBytes| settings.contains_key(&unlisted_key(peer)) && !stores_in_kubo(settings, peer);
+    peers.storing().map(|row| row.peer_id()).filter(is_marked).cloned().collect()
+}
+
 /// Whether a command makes something private.
 pub fn is_used_by(command: &Kind) -> bool {
     match command {

@@ -2,18 +2,10 @@
 //! node whose data disk has outlived its peer, or is from another time than the tracker's table.
 //! Only a cluster pins on an embedded node.
 
-use std::time::Duration;
-
 use futures::StreamExt as _;
-use ipfs_node::EmbeddedNode;
-use pinfold_common::Code;
 use pinfold_common::ids::cid_from_bytes;
-use pinfold_common::model::pin::{Exposure, PinMode};
-use pinfold_common::rpc::channel::call;
-use pinfold_proto::consensus::space_client::SpaceClient;
-use pinfold_proto::consensus::{DecideCall, ReportPrivateCall, decide_call};
+use pinfold_common::model::pin::PinMode;
 use pinfold_proto::ids::CidBytes;
-use tonic::transport::Channel;
 
 use super::plan::item::{Assignment, Item, Ownership, PinsetEntry};
 use super::plan::operation;
@@ -23,7 +15,6 @@ use crate::node::IpfsNode;
 
 /// Number of pins written at once.
 pub const BATCH_PINS: usize = 1000;
-const REPORT_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Gives each pin of an embedded node a row, so that a comparison with the pinset sees it.
 pub async fn adopt(store: &Store, node: &dyn IpfsNode) -> Result<()> {
@@ -46,34 +37,6 @@ pub async fn adopt(store: &Store, node: &dyn IpfsNode) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Tells the cluster if the node has a private pin, or what is left of one. A restored pinset may be older than all private content, and a new pin
-/// would then publish it.
-pub async fn report_private(node: &dyn IpfsNode, consensus: Channel) -> Result<()> {
-    let Some(node) = node.embedded() else { return Ok(()) };
-    if !has_private_pin(node).await? && !node.store().has_private_garbage().await.unwrap_or(true) {
-        return Ok(());
-    }
-
-    let report = DecideCall { call: Some(decide_call::Call::ReportPrivate(ReportPrivateCall {})) };
-    match call("report private content", REPORT_DEADLINE, SpaceClient::new(consensus).decide(report)).await {
-        // A leader of 0.5.0 does not know the call.
-        Err(error) if error.code != Code::Incompatible => Err(error.into()),
-        Ok(_) | Err(_) => Ok(()),
-    }
-}
-
-async fn has_private_pin(node: &EmbeddedNode) -> Result<bool> {
-    let mut after = None;
-    loop {
-        let pins = node.store().pins_after(after.as_ref(), BATCH_PINS as u32).await?;
-        let Some(last) = pins.last() else { return Ok(false) };
-        after = Some(last.cid);
-        if pins.iter().any(|pin| pin.exposure != Exposure::All) {
-            return Ok(true);
-        }
-    }
 }
 
 /// Whether an embedded node has a pin that the tracker would never remove. That happens if only one of the two disks of

@@ -123,7 +123,7 @@ impl Follower {
             while !call("read the status", OPEN_DEADLINE, peers.status(StatusCall {})).await?.ready {
                 tokio::time::sleep(READY_POLL_INTERVAL).await;
             }
-            adoption::report_private(self.node.as_ref(), channel.clone()).await?;
+            super::unlisted::report_after_rejoin(self.node.as_ref(), self.own.to_bytes(), channel.clone()).await?;
         }
         let mut client = PinsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let request = FollowCall { cursor };

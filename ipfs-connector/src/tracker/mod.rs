@@ -37,6 +37,7 @@ mod sizes;
 pub mod store;
 pub mod survey;
 mod unfinished;
+pub mod unlisted;
 pub mod verifier;
 mod wanted;
 mod worker;

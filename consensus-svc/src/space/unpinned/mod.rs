@@ -66,7 +66,9 @@ pub async fn decide(cluster: &Cluster, allocator: &Allocator, call: DecideCall, 
                 commit(cluster, term, ends.collect(), 0).await?;
             }
             Call::Displace(call) => displacing::displace(cluster, allocator, term, call).await?,
-            Call::ReportPrivate(_) => {
+            Call::ReportPrivate(call) => {
+                let unlisted = privacy::unlisted_mark(PeerBytes::of(&call.peer_id), call.has_unlisted);
+                cluster.propose(term, Kind::Setting(unlisted)).await?;
                 cluster.propose(term, Kind::Setting(privacy::mark_of_use())).await?;
             }
         }

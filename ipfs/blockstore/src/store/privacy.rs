@@ -97,11 +97,12 @@ impl Store {
         self.shared.run("look up blocks", query.fetch_one(&self.shared.database.readers)).await
     }
 
-    /// Whether any block is left from a private pin or upload that has ended. This reads the rows of all garbage.
-    pub async fn has_private_garbage(&self) -> Result<bool> {
+    /// Whether any block is left from a private pin or upload that has ended by this [time](Self::running_time). This reads the
+    /// rows of all garbage.
+    pub async fn has_private_garbage(&self, ended_by: i64) -> Result<bool> {
         let query = "SELECT EXISTS (SELECT 1 FROM blocks INDEXED BY garbage
-            WHERE holds = 0 AND size IS NOT NULL AND released_at > ? AND private AND NOT was_public)";
-        let query = sqlx::query_scalar(query).bind(RESCUED_AT);
+            WHERE holds = 0 AND size IS NOT NULL AND released_at > ? AND released_at <= ? AND private AND NOT was_public)";
+        let query = sqlx::query_scalar(query).bind(RESCUED_AT).bind(ended_by);
         self.shared.run("look for garbage", query.fetch_one(&self.shared.database.readers)).await
     }
 

@@ -198,6 +198,7 @@ impl TestCluster {
             repair_bytes_per_second: 0,
             has_private: false,
             has_had_private: false,
+            with_unlisted_private: Vec::new(),
             is_starting: false,
         };
         let handle = PeersHandle::fixed(view);
