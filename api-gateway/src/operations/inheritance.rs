@@ -15,9 +15,10 @@ use pinfold_common::model::request::NOBODY;
 use pinfold_common::model::requests::is_direct;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
-use pinfold_common::{Error, Result};
+use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::KeepersCall;
-use pinfold_proto::consensus::{Consistency, UnpinnedCall};
+use pinfold_proto::consensus::removals_call::Selection;
+use pinfold_proto::consensus::{Consistency, RemovalsCall, UnpinnedCall};
 use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types::{DefaultPrivacy, Name, Pin, PublishName, Requester, Reservation};
 
@@ -29,8 +30,8 @@ use crate::index::{NameMatch, Query};
 
 /// Time for which requests share one search for private pins on silent peers.
 const OUTAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
-/// Limits of the search for private uploads on silent peers.
-const MAX_UPLOAD_PAGES: usize = 100;
+/// Limits of the search for private uploads and removals on silent peers.
+const MAX_PAGES: usize = 100;
 const LIST_DEADLINE: Duration = Duration::from_secs(20);
 
 #[derive(PartialEq)]
@@ -262,9 +263,11 @@ impl Operations {
         Ok(false)
     }
 
-    /// Whether all copies of a private pin or upload may be on silent peers.
+    /// Whether all copies of some private content may be on silent peers. It may also be removed, or wait for approval.
     async fn has_private_only_on(&self, outage: Outage) -> Result<bool> {
-        if outage.silent.len() >= self.cluster.view().peerset.storing().count() {
+        let view = self.cluster.view();
+        let is_silent = |peer: &PeerId| outage.silent.contains(&peer.to_bytes());
+        if outage.silent.len() >= view.peerset.storing().count() || view.with_unlisted_private.iter().any(is_silent) {
             return Ok(true);
         }
         let mut last = self.last_outage.lock().await;
@@ -278,7 +281,8 @@ impl Operations {
         let silent = outage.silent.iter().cloned().map(PeerBytes::from).collect();
         let query = Query { viewer, private_only_on: Some(silent), ..Query::default() };
         let hides_private = self.find_private(query, |pin| pin.stored).await?.unwrap_or(true)
-            || self.has_private_upload_only_on(&outage).await?;
+            || self.has_private_upload_only_on(&outage).await?
+            || (outage.tenant.is_none() && self.has_private_removal_only_on(&outage.silent).await?);
         *last = Some(CheckedOutage { outage, checked: Instant::now(), hides_private });
         Ok(hides_private)
     }
@@ -290,7 +294,7 @@ impl Operations {
             upload.private && upload.copies.iter().all(|copy| outage.silent.contains(&copy.peer_id))
         };
         let mut after = None;
-        for _ in 0..MAX_UPLOAD_PAGES {
+        for _ in 0..MAX_PAGES {
             let request = UnpinnedCall { user: outage.tenant.clone(), peer_id: Vec::new(), after };
             let page = call("list the uploads", LIST_DEADLINE, space.unpinned(request)).await?;
             if page.reservations.iter().any(is_hidden) {
@@ -298,6 +302,32 @@ impl Operations {
             }
             after = page.next;
             if after.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Assumes so if there are too many removals to tell.
+    async fn has_private_removal_only_on(&self, silent: &[Vec<u8>]) -> Result<bool> {
+        let mut pins = self.cluster.pins();
+        let is_only_there =
+            |pin: &Pin| !pin.allocations.is_empty() && pin.allocations.iter().all(|peer| silent.contains(peer));
+        let mut before = 0;
+        for _ in 0..MAX_PAGES {
+            let request = RemovalsCall {
+                selection: Some(Selection::Before(before)),
+                min_index: self.cluster.min_index(),
+                ..RemovalsCall::default()
+            };
+            let mut page = call("list the removed pins", LIST_DEADLINE, pins.removals(request)).await?;
+            page.removals.retain(|removal| removal.pin.as_ref().is_some_and(is_only_there));
+            cover_versions(&self.cluster, &mut page.removals).await?;
+            if page.removals.iter().any(|removal| privacy::stored_in_private(removal).is_some()) {
+                return Ok(true);
+            }
+            before = page.next;
+            if before == 0 {
                 return Ok(false);
             }
         }

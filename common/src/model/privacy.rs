@@ -2,7 +2,7 @@
 
 use pinfold_base::{Exposure, Privacy};
 use pinfold_proto::api::PrivacyReport;
-use pinfold_proto::types::{KeyValue, Pin, PinOptions, Requester};
+use pinfold_proto::types::{KeyValue, Pin, PinOptions, Removal, Requester};
 
 use crate::model::pin_owner::{holding_name, payer};
 use crate::model::request::{NOBODY, Request};
@@ -23,6 +23,11 @@ pub fn is_private(pin: &Pin) -> bool {
 
 pub fn has_private_request(pin: &Pin) -> bool {
     is_private(pin) || pin.owner_options.iter().any(|entry| entry.private)
+}
+
+/// The pin of a removal, if its holders had private content. A purge remembers no other holders.
+pub fn stored_in_private(removal: &Removal) -> Option<&Pin> {
+    removal.pin.as_ref().filter(|pin| pin.stored && (removal.purged || is_private(pin)))
 }
 
 pub fn exposure(pin: &Pin) -> Exposure {

@@ -32,13 +32,7 @@ fn removal(pin: &Pin, request: Request, unpin: &Unpin, moment: Moment) -> Remova
     let for_objects = request.is_for_objects();
     // Only its own user or an administrator can remove a pin object.
     let owner = if request.is_unattributed() { unpin.user.clone() } else { request.owner.as_str().to_owned() };
-    // A purge also removes the name and the other options, so only the CID and the privacy are remembered.
-    let options = request.is_private().then(|| PinOptions { private: Some(true), ..PinOptions::default() });
-    let remembered = if unpin.purge {
-        Pin { cid: pin.cid.clone(), options, ..Pin::default() }
-    } else {
-        Requests(vec![request]).part_of(pin)
-    };
+    let remembered = if unpin.purge { purged(pin, &request) } else { Requests(vec![request]).part_of(pin) };
     Removal {
         pin: Some(remembered),
         time: Some(Time { seconds: moment.seconds, nanos: 0 }),
@@ -51,6 +45,17 @@ fn removal(pin: &Pin, request: Request, unpin: &Unpin, moment: Moment) -> Remova
         spares_others: unpin.spares_others,
         owner_since_seconds: 0,
     }
+}
+
+/// A purge also removes the label and the other options. Of a private request, the holders are remembered too, because one that
+/// is down still has the content.
+fn purged(pin: &Pin, request: &Request) -> Pin {
+    let bare = Pin { cid: pin.cid.clone(), ..Pin::default() };
+    if !request.is_private() {
+        return bare;
+    }
+    let options = PinOptions { private: Some(true), ..PinOptions::default() };
+    Pin { options: Some(options), allocations: pin.allocations.clone(), stored: pin.stored, ..bare }
 }
 
 /// Splits the removal of a whole pin, as 0.3.0 has stored it.

@@ -5,9 +5,11 @@ use std::process::Stdio;
 
 use pinfold_common::machine::member::REJOINED_FILE;
 use pinfold_common::security::tls::ServiceKind;
+use pinfold_proto::consensus::WatchCall;
+use pinfold_proto::consensus::peers_client::PeersClient;
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
+use pinfold_tests::cluster::{TIMEOUT, TestCluster, internal_channel, programs};
 use pinfold_tests::{process, stored};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
@@ -63,6 +65,39 @@ async fn a_name_that_becomes_private_hides_the_version_that_a_restore_has_lost()
     let gateway = cluster.port(0, "ipfs.gateway");
     let status = async || Request::line(&format!("GET /ipfs/{lost}?format=raw")).send(&gateway).await.unwrap().status;
     eventually("the refusal", || async { progress(status().await) == 404 }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_part_of_a_held_private_pin_is_not_pinned_in_public_while_its_peer_is_down() {
+    let cluster = start(1).await;
+    let first = &cluster.peer(0).folder;
+    let backup = save_pinset(&cluster).await;
+    let (lost, _) = add_file(&cluster, &["--private"]).await;
+    restore_pinset(&cluster, &backup).await;
+    wait_for_text(first, &["approve"], &lost).await;
+    let second = Machine::init(&["--join", &invite(&cluster, &[]).await]).await;
+    let _running = second.start();
+    wait_until_ready(&second.folder).await;
+
+    let connector = cluster.peer(0).service(ServiceKind::Connector).unwrap();
+    connector.stop().await;
+    let (code, refusal) = ctl(&second.folder, &["pin", "add", "--no-status", &crate::privacy::piece_cid(1)]).await;
+    assert!(code != 0 && refusal.contains("--public"), "{refusal}");
+
+    // After the approval and a collection, the peer has nothing that only it knows.
+    connector.resume().await;
+    wait_for_text(first, &["approve"], &lost).await;
+    ctl_prints(first, &["approve", "--all"]).await;
+    let peers = PeersClient::new(internal_channel(cluster.peer(0), ServiceKind::Consensus));
+    eventually("the report", || async {
+        ctl(first, &["ipfs", "gc"]).await;
+        let view = peers.clone().watch(WatchCall {}).await.ok()?.into_inner().message().await.ok()??;
+        progress(view.with_unlisted_private).is_empty().then_some(())
+    })
+    .await;
+    connector.stop().await;
+    let other = ["pin", "add", "--no-status", "--replication=1", &crate::privacy::piece_cid(9)];
+    eventually("a pin", || async { progress(ctl(&second.folder, &other).await).0 == 0 }).await;
 }
 
 /// Runs a command of `consensus-svc state` on the stopped first peer, and starts that peer.

@@ -137,8 +137,27 @@ async fn a_part_of_private_content_is_not_pinned_in_public_while_its_peer_is_dow
     assert!(refusal.status >= 400 && refusal.text().contains("--public"), "{}", refusal.text());
     assert_eq!(cluster.rest(0).post("/pins/bafkqaaa?private=false").await.status, 200);
 
-    // Other requests go on if each private pin has a peer that answers.
-    cluster.ctl_prints(0, &["pin", "rm", "--no-status", &cid]).await;
+    // The peer still has the blocks. Other peers ask, because each one remembers its last result.
+    for (peer, options) in [(1, &[][..]), (2, &["--purge"])] {
+        cluster.ctl_prints(peer, &[&["pin", "rm", "--no-status", &cid], options].concat()).await;
+        cluster.settle().await;
+        let refusal = cluster.rest(peer).post(&format!("/pins/{}", piece_cid(1))).await;
+        assert!(refusal.status >= 400 && refusal.text().contains("--public"), "{options:?}: {}", refusal.text());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pins_without_a_flag_go_on_if_all_private_content_has_a_peer_that_answers() {
+    let cluster = TestCluster::start(3).await;
+    add(&cluster, &[1, 2], &["--private", "--replication=2", "--allocations=peer1,peer2"]).await;
+    let private = add(&cluster, &[3, 4], &["--private", "--replication=2", "--allocations=peer1,peer2"]).await;
+    let public = add(&cluster, &[5, 6], &["--public", "--replication=1", "--allocations=peer2"]).await;
+    for cid in [private, public] {
+        cluster.ctl_prints(0, &["pin", "rm", &cid]).await;
+    }
+    cluster.settle().await;
+    cluster.peer(2).service(ServiceKind::Connector).unwrap().stop().await;
+
     let other = format!("/pins/{}", piece_cid(9));
     eventually("a pin", || async { (cluster.rest(0).post(&other).await.status == 200).then_some(()) }).await;
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use futures::TryStreamExt as _;
 use pinfold_common::model::identity;
 use pinfold_common::model::names::payer;
+use pinfold_common::model::privacy;
 use pinfold_common::model::requests::Requests;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{RemovalsCall, RemovalsReply};
@@ -56,9 +57,12 @@ impl Rows {
                 self.set_aside(removal, since(removal)).await?;
             }
             if step[0].purged {
+                let purges = self.with_earlier_holders(step).await?;
                 self.forget_before_purge(&step[0], since(&step[0])).await?;
+                self.insert_removals(&purges).await?;
+            } else {
+                self.insert_removals(step).await?;
             }
-            self.insert_removals(step).await?;
         }
 
         // Each transaction forgets more old rows than it adds, but never so many that it would take long.
@@ -91,6 +95,24 @@ impl Rows {
         })
         .await?;
         self.flush_if_long().await
+    }
+
+    /// Purges of one CID take the place of its earlier removals, so they must remember which peers had private content.
+    async fn with_earlier_holders(&mut self, purges: &[Removal]) -> Result<Vec<Removal>> {
+        self.flush().await?;
+        let query = sqlx::query("SELECT v, sum FROM removed_requests WHERE cid = ? ORDER BY id DESC LIMIT +?");
+        let rows = query.bind(cid_of(&purges[0])).bind(PAGE_ROWS).fetch_all(&mut self.connection).await;
+        let rows = rows.map_err(Error::sqlite("list the removed pins"))?;
+        let earlier: Vec<Removal> = rows.iter().map(removal_in).collect::<Result<_>>()?;
+
+        let mut purges = purges.to_vec();
+        if let Some(private) = earlier.iter().find_map(privacy::stored_in_private) {
+            for pin in purges.iter_mut().filter_map(|purge| purge.pin.as_mut()).filter(|pin| !pin.stored) {
+                pin.allocations.clone_from(&private.allocations);
+                pin.stored = true;
+            }
+        }
+        Ok(purges)
     }
 
     /// A purge also ends the earlier removals of its CID. Those of its own account begin at `since_seconds`.
