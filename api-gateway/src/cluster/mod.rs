@@ -14,6 +14,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
 use parking_lot::Mutex;
 use pinfold_common::model::peerset::{PeerInfo, PeersHandle, View};
 use pinfold_common::model::pin::PinRequest;
@@ -22,7 +23,7 @@ use pinfold_common::security::secret::Secrets;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
-use pinfold_common::{Error, PeerId, Result};
+use pinfold_common::{Code, Error, PeerId, Result};
 use pinfold_proto::connector::blocks_client::BlocksClient;
 use pinfold_proto::connector::challenges_client::ChallengesClient;
 use pinfold_proto::connector::disks_client::DisksClient;
@@ -331,6 +332,29 @@ impl Cluster {
             Ok(Err(_)) | Err(_) => {
                 Err(Error::unavailable(format!("this peer is not ready yet: {}", self.view().not_ready_reason)))
             }
+        }
+    }
+
+    /// Whether the cluster has had private content, for a change. A peer that was cut off may have missed the first such
+    /// content, so it catches up first.
+    pub async fn has_had_private(&self) -> Result<bool> {
+        let view = self.view_of_privacy().await?;
+        if view.has_had_private || view.ready {
+            return Ok(view.has_had_private);
+        }
+
+        let catching_up = async {
+            let position = consensus::PositionCall { consistency: consensus::Consistency::Linearizable.into() };
+            call("catch up with the leader", WRITE_DEADLINE, self.pins().position(position)).await?;
+            let mut peerset = self.peerset().max_decoding_message_size(MAX_MESSAGE_BYTES);
+            let first_view = async { peerset.watch(consensus::WatchCall {}).await?.into_inner().message().await };
+            call("read the peerset", READ_DEADLINE, first_view.map_ok(tonic::Response::new)).await
+        };
+        match catching_up.await {
+            Ok(view) => Ok(view.is_none_or(|view| view.has_had_private)),
+            // The change itself has not been sent.
+            Err(error) if error.code == Code::OutcomeUnknown => Err(Error::unavailable(error.message)),
+            Err(error) => Err(error),
         }
     }
 

@@ -60,7 +60,7 @@ impl Operations {
     }
 
     pub(super) async fn has_had_private(&self) -> Result<bool> {
-        Ok(self.cluster.view_of_privacy().await?.has_had_private)
+        self.cluster.has_had_private().await
     }
 
     async fn existing(&self, cid: &Cid) -> Result<Option<Pin>> {
