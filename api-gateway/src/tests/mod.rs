@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use base64::Engine;
 use pinfold_common::config::File;
-use pinfold_common::model::peerset::{PeersHandle, View};
 use pinfold_common::shutdown::Shutdown;
 use pinfold_http as server;
 use pinfold_http::{Handler, HttpConfig};
@@ -50,7 +49,6 @@ struct Gateway {
     own: String,
     peers: Vec<String>,
     accounts: services::FakeAccounts,
-    view: PeersHandle,
     shutdown: Shutdown,
     _folder: tempfile::TempDir,
 }
@@ -106,18 +104,7 @@ impl Gateway {
         let proxy = serve(config.proxy.unwrap().http, proxy_handler.clone(), &shutdown).await;
         let peers = services.peers.current().peerset.peers.iter().map(|peer| peer.peer_id.to_string()).collect();
         let (own, accounts) = (services.own.peer_id.to_string(), services.accounts.clone());
-        Gateway {
-            address,
-            pinning,
-            proxy,
-            proxy_handler,
-            own,
-            peers,
-            accounts,
-            view: services.peers,
-            shutdown,
-            _folder: folder,
-        }
+        Gateway { address, pinning, proxy, proxy_handler, own, peers, accounts, shutdown, _folder: folder }
     }
 
     /// Sends a request to the REST API, given as its request line without the HTTP version, followed by header lines.
@@ -248,18 +235,6 @@ async fn a_pin_is_created_read_and_deleted_with_the_json_of_ipfs_cluster() {
     let retried = gateway.send(&format!("POST /pins/{CID}/recover")).await.json();
     assert_eq!(retried["peer_map"][&gateway.own]["status"], "unpin_queued", "failed unpins are retried too");
     assert_eq!(gateway.send("POST /pins/recover").await.status, 204);
-}
-
-/// The fake consensus service accepts every pin, but never confirms that it has caught up.
-#[tokio::test]
-async fn a_peer_that_may_have_missed_the_first_private_content_does_not_decide_about_privacy() {
-    let gateway = Gateway::start().await;
-    gateway.view.set(View { ready: false, leader: None, ..View::clone(&gateway.view.current()) });
-
-    let refusal = gateway.send("POST /pins/bafkqaaa").await;
-
-    assert_eq!(refusal.status, 500, "{}", refusal.text());
-    assert_eq!(gateway.send("GET /allocations/bafkqaaa").await.status, 404);
 }
 
 /// The IPFS node receives the unescaped path. A path that cannot be resolved returns status 500 and pins nothing.

@@ -17,7 +17,7 @@ pub fn weakens_by_mistake(item: &Item, entry: &PinsetEntry, rules: &Rules) -> bo
             keeps_only_root || loses_request(item, entry, lasts_as_long)
         }
         // Whoever pins it again decides how long it stays.
-        Ownership::Claimed if item.hold == Some(HoldReason::Guarded) => {
+        Ownership::Claimed | Ownership::Widened if item.hold == Some(HoldReason::Guarded) => {
             keeps_only_root || may_be_refused(entry) || loses_request(item, entry, |_, _| true)
         }
         Ownership::Inherited if item.is_held_removal() && may_be_refused(entry) => true,

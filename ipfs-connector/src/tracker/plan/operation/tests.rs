@@ -393,6 +393,7 @@ fn a_restored_pin_that_asks_for_less_ends_only_with_approval() {
         PinsetEntry::of(&pin, &OWN.into())
     };
     let known = Item { pin: of(&["ann", "bob"], -1, 5_000, 9).pin, ..pinned() };
+    let widened = Item { ownership: Ownership::Widened, ..known.clone() };
     let found_on_disk = Item { pin: Vec::new(), ..inherit(&queued()) };
     let comparing = Rules { comparing: true, ..rules() };
     let restored = Rules { is_pinset_replaced: true, ..comparing };
@@ -403,6 +404,8 @@ fn a_restored_pin_that_asks_for_less_ends_only_with_approval() {
         (&known, of(&["ann"], -1, 5_000, 2), true),
         (&known, of(&["ann", "bob"], 0, 5_000, 2), true),
         (&known, of(&["ann", "bob"], -1, 4_000, 2), true),
+        (&widened, of(&["ann", "bob"], -1, 5_000, 2), false),
+        (&widened, of(&["ann"], -1, 5_000, 2), true),
         (&found_on_disk, of(&["ann"], -1, 4_000, 2), false),
         (&found_on_disk, of(&["ann"], -1, 1_000, 2), true),
         (&found_on_disk, of(&["ann"], 0, 0, 2), true),
@@ -416,4 +419,10 @@ fn a_restored_pin_that_asks_for_less_ends_only_with_approval() {
 
     let changed_by_user = apply_entry(Some(&known), of(&["ann"], 0, 4_000, 10), &comparing).unwrap();
     assert_eq!(changed_by_user.ownership, Ownership::Claimed);
+
+    for item in [known, widened] {
+        let held = Item { hold: Some(HoldReason::Guarded), ..apply_removal(&item, 10, &rules()) };
+        let of_another_user = apply_entry(Some(&held), of(&["eve"], -1, 0, 11), &rules()).unwrap();
+        assert_eq!(of_another_user.ownership, Ownership::Adopted, "{item:?}");
+    }
 }
