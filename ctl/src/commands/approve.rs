@@ -1,6 +1,7 @@
 //! `ctl approve`: lists or approves unpin operations that need an operator's approval.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pinfold_common::ids;
 use pinfold_proto::api;
@@ -18,6 +19,7 @@ use crate::peer_names::PeerArg;
 const MAX_LISTED: usize = 10;
 /// Maximum number of CIDs in one request to the API.
 const MAX_CIDS_PER_REQUEST: usize = 1000;
+const NOTE_DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Approve {
@@ -82,6 +84,26 @@ struct Held {
     /// The operations to print: all for JSON output, at most [`MAX_LISTED`] for text.
     items: Vec<HeldUnpin>,
     error: String,
+}
+
+/// Says that a prediction leaves out what a peer keeps for approval. An empty `peer` stands for all peers.
+pub async fn note_held_content(client: &Client, peer: Vec<u8>) {
+    let noting = async {
+        let mut replies = client.pins().held(api::HeldRequest { peer, only_count: true }).await?.into_inner();
+        while let Some(reply) = replies.message().await? {
+            if reply.count > 0 {
+                output::note(format_args!(
+                    "On {}, {} for approval. That content is not counted here, and may be on no other peer. Run `ctl approve` \
+                     before you remove a disk.",
+                    reply.peername,
+                    output::waiting_unpins(reply.count)
+                ));
+            }
+        }
+        Ok::<_, tonic::Status>(())
+    };
+    // The prediction holds for the pins, even if a peer does not answer.
+    let _ = tokio::time::timeout(NOTE_DEADLINE, noting).await;
 }
 
 async fn list(client: &Client, encoding: Encoding, peer: Vec<u8>) -> Outcome {

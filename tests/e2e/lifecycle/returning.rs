@@ -33,6 +33,7 @@ async fn a_removed_peer_rejoins_after_a_change_of_the_secret_and_unpins_nothing(
     wait_until_ready(third).await;
     wait_for_text(first, &["approve"], &forgotten).await;
     assert!(stored::has_all(cluster.peer(2), &[1]) && third.join("raft.old.0").exists());
+    wait_for_text(first, &["health", "--without", "peer2"], "may be on no other peer").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::listing::disk_json;
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::approve;
 use crate::output;
 
 /// Returns `None` unless the name is that of a disk. A folder alone is one of the contacted peer.
@@ -45,5 +46,6 @@ pub async fn run(client: &Client, encoding: Encoding, request: DiskLossRequest) 
             output::print(&text)?;
         }
     }
+    approve::note_held_content(client, Vec::new()).await;
     if is_safe { Ok(()) } else { Err(Failure::Exit(1)) }
 }

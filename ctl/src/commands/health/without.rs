@@ -2,11 +2,13 @@
 
 use std::fmt::Write as _;
 
+use futures::future::join_all;
 use pinfold_doctor::survival;
 use pinfold_proto::types::{Outage, SurvivalCall, SurvivalReply};
 
 use crate::cli::Encoding;
 use crate::client::{Client, Failure, Outcome};
+use crate::commands::approve;
 use crate::commands::disks::loss;
 use crate::output;
 
@@ -26,6 +28,8 @@ pub async fn run(client: &Client, encoding: Encoding, without: Vec<String>) -> O
         Encoding::Text => output::print(&reply.outages.iter().map(|outage| text(outage, &reply)).collect::<String>())?,
         Encoding::Json => output::print_json(&survival::to_json(&reply))?,
     }
+    let stopped = reply.outages.iter().flat_map(|outage| &outage.peers);
+    join_all(stopped.map(|peer| approve::note_held_content(client, peer.clone()))).await;
     if reply.outages.iter().all(survival::is_safe) { Ok(()) } else { Err(Failure::Exit(1)) }
 }
 
