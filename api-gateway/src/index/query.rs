@@ -91,7 +91,7 @@ pub struct Query {
     pub privacy: Option<Privacy>,
     /// Selects only pins with a private request, even if they are public.
     pub has_private_request: bool,
-    /// Selects only pins with a private request whose holders are all among these peers.
+    /// Selects only pins with a private request whose complete copies may all be on these peers.
     pub private_only_on: Option<Peers>,
     pub order: Order,
     /// Whose labels apply, unless `owner` is set. A tenant finds only its own pins.
@@ -251,14 +251,26 @@ fn has_owner(entry: &IndexedPin, owner: &str, viewer: &Viewer) -> bool {
     is_owner && viewer.tenant().is_none_or(|tenant| tenant == owner)
 }
 
-/// The holders of a pin with a private request. Empty for other pins, and for those on all peers.
-fn private_holders(entry: &IndexedPin) -> &[Vec<u8>] {
-    entry.pin.as_ref().filter(|pin| has_private_request(pin)).map_or(&[], |pin| &pin.allocations)
+/// Groups of peers without which nobody may know what a pin with a private request contains. That is the group with complete
+/// copies. If none is known, each holder may be the only one with some of the blocks.
+fn private_holders(entry: &IndexedPin) -> Vec<Vec<&PeerBytes>> {
+    let Some(pin) = entry.pin.as_ref().filter(|pin| has_private_request(pin)) else { return Vec::new() };
+    if entry.replicas.is_empty() {
+        // Only the pinset has been read.
+        return vec![pin.allocations().iter().collect()];
+    }
+
+    let holders: Vec<&PeerBytes> = match pin.allocations() {
+        [] => entry.replicas.iter().map(peer_of).collect(),
+        allocations => allocations.iter().chain(pin.leaving()).collect(),
+    };
+    let pinned = entry.replicas.iter().filter(|replica| status_of(replica) == TrackerStatus::Pinned);
+    let complete: Vec<&PeerBytes> = pinned.map(peer_of).filter(|peer| holders.contains(peer)).collect();
+    if complete.is_empty() { holders.into_iter().map(|holder| vec![holder]).collect() } else { vec![complete] }
 }
 
 fn is_private_only_on(entry: &IndexedPin, peers: &Peers) -> bool {
-    let holders = private_holders(entry);
-    !holders.is_empty() && holders.iter().all(|holder| peers.contains(PeerBytes::of(holder)))
+    private_holders(entry).iter().any(|group| !group.is_empty() && group.iter().all(|holder| peers.contains(*holder)))
 }
 
 /// Replaces NUL characters, because SQLite's text functions ignore everything after them.
@@ -275,8 +287,8 @@ pub fn terms_of(entry: &IndexedPin) -> BTreeSet<i64> {
     let users = owners(entry).iter().map(|owner| payer(owner)).chain(entry.users.iter().map(|own| own.user.as_str()));
     let entries = entry.pin.iter().flat_map(metadata).chain(own_labels(entry).flat_map(|labels| &labels.metadata));
     let private = entry.pin.iter().any(has_private_request).then(private_term);
-    let holders = private_holders(entry);
-    let of_holders = holders.first().map(|first| private_holders_term(PeerBytes::of(first), holders.len()));
+    let groups = private_holders(entry);
+    let of_holders = groups.iter().filter_map(|group| Some(private_holders_term(group.first()?, group.len())));
     entries.map(metadata_term).chain(statuses).chain(users.map(owner_term)).chain(private).chain(of_holders).collect()
 }
 
@@ -452,6 +464,35 @@ mod tests {
             let has_terms =
                 query.terms(&Peers::new()).iter().all(|group| group.iter().any(|term| terms.contains(term)));
             assert_eq!((has_terms, query.matches(&entry, &Peers::new())), (is_candidate, is_match), "{holders}");
+        }
+    }
+
+    #[test]
+    fn a_holder_without_a_complete_copy_cannot_tell_what_a_private_pin_contains() {
+        use TrackerStatus::{PinError, Pinned, Pinning};
+
+        for (allocations, leaving, statuses, is_hidden) in [
+            ("b", "a", [Pinned, PinError], true),
+            ("b", "a", [Pinned, Pinned], false),
+            ("ab", "", [Pinned, Pinning], true),
+            ("ab", "", [Pinning, Pinned], false),
+            ("ab", "", [PinError, Pinning], true),
+            ("a", "", [Pinned, Pinned], true),
+            ("", "", [Pinned, Pinning], true),
+            ("", "", [Pinned, Pinned], false),
+        ] {
+            let mut entry = entry("x", &[(b"a", statuses[0]), (b"b", statuses[1])]);
+            let pin = entry.pin.as_mut().unwrap();
+            pin.allocations = allocations.bytes().map(|peer| vec![peer]).collect();
+            pin.leaving = leaving.bytes().map(|peer| vec![peer]).collect();
+            pin.options.as_mut().unwrap().private = Some(true);
+            let query = Query { private_only_on: Some(Peers::from([b"a".to_vec().into()])), ..Query::default() };
+
+            let terms = terms_of(&entry);
+            let has_terms =
+                query.terms(&Peers::new()).iter().all(|group| group.iter().any(|term| terms.contains(term)));
+            let is_found = has_terms && query.matches(&entry, &Peers::new());
+            assert_eq!(is_found, is_hidden, "{allocations:?} {leaving:?} {statuses:?}");
         }
     }
 

@@ -80,7 +80,9 @@ impl Operations {
                 let entries;
                 (entries, next) = find(&store, &query, &Peers::new(), &after, MAX_PINS).await?;
                 let mut pins = entries.into_iter().filter_map(|entry| entry.pin);
-                has_found = pins.any(|pin| !changed.pins.contains_key(&pin.cid) && is_wanted(&pin));
+                // Only the index knows which peers have complete copies, even if the pin has changed since.
+                let is_outdated = |pin: &Pin| query.private_only_on.is_none() && changed.pins.contains_key(&pin.cid);
+                has_found = pins.any(|pin| !is_outdated(&pin) && is_wanted(&pin));
             }
         } else {
             next = None;
