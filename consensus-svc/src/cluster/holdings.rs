@@ -10,7 +10,7 @@ use pinfold_common::{Error, Result};
 use pinfold_proto::connector::holdings_client::HoldingsClient;
 use pinfold_proto::connector::holdings_reply::Answer;
 use pinfold_proto::connector::measure_reply::Size;
-use pinfold_proto::connector::{Held, HoldingsCall, LacksCall, MeasureCall, UnapprovedCall};
+use pinfold_proto::connector::{Held, HoldingsCall, LacksCall, MeasureCall, UnapprovedCall, UnapprovedReply};
 use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types;
 use tonic::transport::Channel;
@@ -47,10 +47,10 @@ pub fn client(cluster: &Cluster, peers: &PeerTable, peer: &PeerBytes) -> Result<
 }
 
 /// Returns the number of unpins that wait for approval on a peer, which has first followed the log up to now.
-pub async fn unapproved(cluster: &Cluster, peers: &PeerTable, peer: &PeerBytes) -> Result<u64> {
+pub async fn unapproved(cluster: &Cluster, peers: &PeerTable, peer: &PeerBytes) -> Result<UnapprovedReply> {
     let mut client = client(cluster, peers, peer)?;
     let request = UnapprovedCall { min_index: cluster.state.applied_index() };
-    Ok(call("count the held unpins", ANSWER_DEADLINE, client.unapproved(request)).await?.count)
+    call("count the held unpins", ANSWER_DEADLINE, client.unapproved(request)).await
 }
 
 /// Returns the pins whose content the cluster has never had, and of which no member has a part. If a member does not

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use pinfold_common::formats::departure::COPYING;
 use pinfold_common::idle::doze;
-use pinfold_common::ids::peer_from_bytes;
+use pinfold_common::ids::{optional_cid, peer_from_bytes};
 use pinfold_common::machine::terminal::shell_word;
 use pinfold_common::model::phrases;
 use pinfold_common::shutdown::Shutdown;
-use pinfold_common::{Error, Result};
+use pinfold_common::{Code, Error, Result};
 use pinfold_proto::types;
 
 use super::Membership;
@@ -20,6 +21,9 @@ use super::pinned_everywhere::EverywhereCheck;
 use super::supervise::add_second_voter;
 use crate::cluster::{Cluster, Leader, holdings, unreadable};
 use crate::pinset::PeerTable;
+
+/// Maximum time for which a removal waits for the connector of a peer that runs.
+const CONNECTOR_PATIENCE: Duration = Duration::from_secs(20);
 
 /// Carries out removals while this peer leads, one at a time, until `shutdown`.
 pub async fn finish_removals(membership: Arc<Membership>, shutdown: Shutdown) {
@@ -61,6 +65,8 @@ struct Removal {
     everywhere: EverywhereCheck,
     /// Why the removal is delayed.
     waits_for: Option<String>,
+    /// Since when the connector of the peer has not said what it holds.
+    silent_since: Option<Instant>,
 }
 
 impl Removals {
@@ -116,19 +122,42 @@ impl Removal {
             )));
         }
         self.everywhere.advance(membership, peers, row).await?;
-        check_no_held_unpins(cluster, peers, row).await
+        self.check_nothing_held(cluster, peers, row).await
     }
-}
 
-/// Such content may be on no other peer. Some unpins come on hold only when their pins have moved away.
-async fn check_no_held_unpins(cluster: &Cluster, peers: &PeerTable, row: &types::Peer) -> Result<()> {
-    // A peer that is down can be removed, and 0.5.0 does not know the call.
-    match holdings::unapproved(cluster, peers, row.peer_id()).await {
-        Ok(0) | Err(_) => Ok(()),
-        Ok(held) => Err(Error::unavailable(format!(
-            "the peer keeps the content of {} for approval; `ctl approve` lists it, so pin what you want to keep, and \
-             approve the rest",
-            phrases::count(held, "unpin")
-        ))),
+    /// Such content may be on no other peer. Some unpins come on hold only when their pins have moved away.
+    async fn check_nothing_held(&mut self, cluster: &Cluster, peers: &PeerTable, row: &types::Peer) -> Result<()> {
+        if row.witness {
+            return Ok(());
+        }
+        let held = match holdings::unapproved(cluster, peers, row.peer_id()).await {
+            Ok(held) => held,
+            // 0.5.0 does not know the call.
+            Err(error) if error.code == Code::Incompatible => return Ok(()),
+            // A peer that is down can be removed, but its connector may only be restarting.
+            Err(error) => {
+                let is_recent = self.silent_since.get_or_insert_with(Instant::now).elapsed() < CONNECTOR_PATIENCE;
+                let last_contact = cluster.raft.contacts().all().get(&row.node_id).map(|at| at.elapsed());
+                let runs = row.node_id == cluster.node_id
+                    || last_contact.is_some_and(|age| age < cluster.config.repin.contact_fresh);
+                return if is_recent && runs { Err(error) } else { Ok(()) };
+            }
+        };
+        self.silent_since = None;
+
+        if held.count > 0 {
+            return Err(Error::unavailable(format!(
+                "the peer keeps the content of {} for approval; `ctl approve` lists it, so pin what you want to keep, and \
+                 approve the rest",
+                phrases::count(held.count, "unpin")
+            )));
+        }
+        if let Some(cid) = optional_cid(&held.weakened)? {
+            return Err(Error::unavailable(format!(
+                "the peer keeps all blocks of {cid}, but a restore has left only a direct pin; keep them with `ctl pin add \
+                 --mode recursive {cid}`, or give them up with --force"
+            )));
+        }
+        Ok(())
     }
 }

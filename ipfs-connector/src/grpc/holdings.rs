@@ -119,7 +119,9 @@ impl Holdings for HoldingsService {
 
     async fn unapproved(&self, request: Request<UnapprovedCall>) -> Result<Response<UnapprovedReply>, Status> {
         self.0.tracker.wait_for_index(request.get_ref().min_index).await;
-        Ok(Response::new(UnapprovedReply { count: self.0.tracker.count_held().await? }))
+        let count = self.0.tracker.count_held().await?;
+        let weakened = self.0.tracker.find_weakened().await?.unwrap_or_default().into();
+        Ok(Response::new(UnapprovedReply { count, weakened }))
     }
 
     async fn remainders(&self, request: Request<RemaindersCall>) -> Result<Response<RemaindersReply>, Status> {

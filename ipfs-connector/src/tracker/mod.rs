@@ -46,6 +46,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::pin::PinMode;
 use pinfold_common::model::status::{Filter, TrackerStatus};
 use pinfold_proto::connector::UnfinishedPin;
 use pinfold_proto::ids::CidBytes;
@@ -240,6 +241,23 @@ impl Tracker {
             count += self.store.count_held(reason).await?;
         }
         Ok(count)
+    }
+
+    /// Returns a pin that is direct in the pinset, and whose other blocks this peer keeps because a request was lost.
+    pub async fn find_weakened(&self) -> Result<Option<CidBytes>> {
+        const PAGE: usize = 256;
+
+        let mut after = CidBytes::default();
+        loop {
+            let page = self.store.adopted_direct(&after, PAGE).await?;
+            let Some(last) = page.last() else { return Ok(None) };
+            after.clone_from(&last.cid);
+            for item in page.into_iter().filter(Item::has_direct_pin) {
+                if self.node.pin_state(&cid_from_bytes(&item.cid)?).await?.is(PinMode::Recursive) {
+                    return Ok(Some(item.cid));
+                }
+            }
+        }
     }
 
     /// Approves the unpin operations of these CIDs, or all that wait for approval if `cids` is empty. Returns their

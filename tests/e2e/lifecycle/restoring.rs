@@ -7,11 +7,12 @@ use pinfold_common::machine::member::REJOINED_FILE;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::consensus::WatchCall;
 use pinfold_proto::consensus::peers_client::PeersClient;
-use pinfold_test_http::Request;
+use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, internal_channel, programs};
 use pinfold_tests::{process, stored};
-use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
+use tokio::process::{Child, ChildStderr};
 
 use super::{Machine, copy_folder, ctl, ctl_prints, invite, start, upload_to, wait_for_text, wait_until_ready};
 
@@ -39,6 +40,14 @@ async fn lose_machine(cluster: &TestCluster) {
         std::fs::remove_dir_all(peer.folder.join(state)).unwrap();
     }
     std::fs::remove_file(peer.folder.join("member.json")).unwrap();
+}
+
+fn remove_index(peer_folder: &Path) {
+    for file in stored::files_below(&peer_folder.join("ipfs")) {
+        if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("store.db")) {
+            std::fs::remove_file(file).unwrap();
+        }
+    }
 }
 
 async fn restore_and_start(cluster: &TestCluster, backup: &str) {
@@ -178,35 +187,93 @@ async fn a_pin_that_is_direct_again_keeps_its_other_blocks() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_removal_of_a_peer_waits_for_the_approval_of_a_copy_that_a_restore_has_weakened() {
     let cluster = start(2).await;
-    let (first, second) = (&cluster.peer(0).folder, &cluster.peer(1).folder);
+    let first = &cluster.peer(0).folder;
     let on_second = ["--replication=1", "--allocations=peer1"];
     let (cid, _) = add_file(&cluster, &[&on_second[..], &["--expire-in=1h"]].concat()).await;
     let backup = save_pinset(&cluster).await;
     ctl_prints(first, &["pin", "add", "--wait", "--expire-in=never", &cid]).await;
-    cluster.settle().await;
-    cluster.peer(1).stop().await;
-    restore_pinset(&cluster, &backup).await;
-    ctl_prints(second, &["rejoin", "--force", &invite(&cluster, &[]).await]).await;
-    cluster.peer(1).resume().await;
-    wait_until_ready(second).await;
+    restore_and_rejoin(&cluster, &backup).await;
     crate::pinning::settled(&cluster, 0, &cid, 1).await;
 
-    let mut removal = crate::daemon::ctl(first, &["peers", "rm", "peer1"], &[]);
-    let mut removal = removal.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
-    let mut lines = BufReader::new(removal.stderr.take().unwrap()).lines();
-    let mut until_printed = async |text: &str| {
-        while let Some(line) = tokio::time::timeout(2 * TIMEOUT, lines.next_line()).await.unwrap().unwrap() {
+    let mut removal = Removal::of_second_peer(first);
+
+    removal.wait_for("approve the rest").await;
+    assert_eq!(stored::intact(cluster.peer(1), &[1, 2]), [1, 2]);
+    ctl_prints(first, &["approve", &cid]).await;
+    removal.wait_for("| removed").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_removal_of_a_peer_waits_while_it_has_the_whole_copy_of_a_direct_pin_of_all_peers() {
+    let cluster = start(2).await;
+    let first = &cluster.peer(0).folder;
+    let (cid, _) = add_file(&cluster, &["--replication=1", "--allocations=peer1"]).await;
+    ctl_prints(first, &["pin", "rm", "--wait", &cid]).await;
+    ctl_prints(first, &["pin", "add", "--wait", "--mode=direct", "--replication=-1", &cid]).await;
+    let backup = save_pinset(&cluster).await;
+    ctl_prints(first, &["pin", "rm", "--wait", &cid]).await;
+    ctl_prints(first, &["pin", "add", "--wait", "--replication=1", "--allocations=peer1", &cid]).await;
+    restore_and_rejoin(&cluster, &backup).await;
+    crate::pinning::settled(&cluster, 0, &cid, 2).await;
+
+    let mut removal = Removal::of_second_peer(first);
+
+    removal.wait_for("only a direct pin").await;
+    ctl_prints(first, &["pin", "add", "--no-status", "--mode=recursive", &cid]).await;
+    removal.wait_for("| removed").await;
+    assert_eq!(stored::intact(cluster.peer(0), &[1, 2]), [1, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_removal_of_a_peer_waits_for_its_restarting_connector_to_report_held_unpins() {
+    let cluster = start(2).await;
+    let first = &cluster.peer(0).folder;
+    let backup = save_pinset(&cluster).await;
+    let (lost, _) = add_file(&cluster, &["--replication=1", "--allocations=peer1"]).await;
+    restore_and_rejoin(&cluster, &backup).await;
+    wait_for_text(first, &["approve"], &lost).await;
+    let connector = cluster.peer(1).service(ServiceKind::Connector).unwrap();
+    connector.stop().await;
+
+    let mut removal = Removal::of_second_peer(first);
+
+    removal.wait_for("count the held unpins").await;
+    connector.resume().await;
+    removal.wait_for("approve the rest").await;
+}
+
+/// Restores a pinset on the first peer, and lets the second one rejoin.
+async fn restore_and_rejoin(cluster: &TestCluster, backup: &str) {
+    let second = cluster.peer(1);
+    cluster.settle().await;
+    second.stop().await;
+    restore_pinset(cluster, backup).await;
+    ctl_prints(&second.folder, &["rejoin", "--force", &invite(cluster, &[]).await]).await;
+    second.resume().await;
+    wait_until_ready(&second.folder).await;
+}
+
+/// A running `ctl peers rm`.
+struct Removal {
+    lines: Lines<BufReader<ChildStderr>>,
+    _command: Child,
+}
+
+impl Removal {
+    fn of_second_peer(folder: &Path) -> Removal {
+        let mut command = crate::daemon::ctl(folder, &["peers", "rm", "peer1"], &[]);
+        let mut command = command.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        Removal { lines: BufReader::new(command.stderr.take().unwrap()).lines(), _command: command }
+    }
+
+    async fn wait_for(&mut self, text: &str) {
+        while let Some(line) = tokio::time::timeout(2 * TIMEOUT, self.lines.next_line()).await.unwrap().unwrap() {
             if line.contains(text) {
                 return;
             }
         }
         panic!("the removal has ended without printing {text:?}");
-    };
-
-    until_printed("approve the rest").await;
-    assert_eq!(stored::intact(cluster.peer(1), &[1, 2]), [1, 2]);
-    ctl_prints(first, &["approve", &cid]).await;
-    until_printed("| removed").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -268,11 +335,7 @@ async fn a_disk_that_has_lost_its_index_and_its_machine_keeps_its_content_and_ke
     let backup = save_pinset(&cluster).await;
     let (lost, _) = add_file(&cluster, &["--private"]).await;
     lose_machine(&cluster).await;
-    for file in stored::files_below(&first.join("ipfs")) {
-        if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("store.db")) {
-            std::fs::remove_file(file).unwrap();
-        }
-    }
+    remove_index(first);
     restore_and_start(&cluster, &backup).await;
 
     wait_for_text(first, &["ipfs", "gc", "--local"], "drop-inherited").await;
@@ -431,6 +494,68 @@ async fn a_private_pin_that_a_restore_has_lost_is_private_when_it_is_pinned_agai
     assert!(is_listed_as_private(&cluster, &lost).await);
     let request = Request::line(&format!("GET /ipfs/{lost}?format=raw"));
     assert_eq!(request.send(&cluster.port(0, "ipfs.gateway")).await.unwrap().status, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_private_pin_is_private_when_it_is_pinned_again_after_a_rebuild_of_the_index() {
+    let cluster = start(1).await;
+    let peer = cluster.peer(0);
+    let (lost, _) = lose_by_restore(&cluster, "--private").await;
+    peer.stop().await;
+    remove_index(&peer.folder);
+    peer.resume().await;
+    wait_until_ready(&peer.folder).await;
+
+    // The request is refused while the rebuild runs.
+    eventually("the pin", || async { progress(cluster.run_ctl(0, &["pin", "add", "--wait", &lost]).await).0 == 0 })
+        .await;
+
+    assert!(is_listed_as_private(&cluster, &lost).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_request_of_a_tenant_that_a_restore_has_lost_is_private_when_it_is_made_again() {
+    let cluster = crate::users::start(1).await;
+    let first = &cluster.peer(0).folder;
+    crate::users::as_ann(&cluster, 0, &["user", "add", "--role=tenant", "tom"], "tom-password").await;
+    let tom = "--basic-auth=tom:tom-password";
+    let (cid, _) = add_file(&cluster, &["--private", "--basic-auth=bob:bob-password"]).await;
+    let backup = ctl_prints(first, &["backup", "create"]).await;
+    add_file(&cluster, &["--private", tom]).await;
+    cluster.settle_as("ann:ann-password").await;
+    restore_pinset(&cluster, backup.split(" | ").next().unwrap()).await;
+    cluster.settle_as("ann:ann-password").await;
+
+    ctl_prints(first, &[tom, "pin", "add", "--wait", &cid]).await;
+
+    assert!(ctl_prints(first, &[tom, "pin", "ls", &cid]).await.to_lowercase().contains("private"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_pin_that_a_restore_brings_back_does_not_end_a_later_upload_without_a_pin() {
+    let cluster = start(1).await;
+    let proxy = cluster.port(0, "api.ipfsproxy");
+    let upload = async || {
+        let request = Request::line("POST /api/v0/add?pin=false").multipart(&[Part::file("f", b"kept")]);
+        request.send(&proxy).await.unwrap().json()["Hash"].as_str().unwrap().to_owned()
+    };
+    let uploads = async || cluster.ctl_prints(0, &["--enc=json", "uploads", "ls"]).await;
+    let has_expired = async || cluster.rest(0).allocations().await.is_empty();
+    let cid = upload().await;
+    cluster.ctl_prints(0, &["pin", "add", "--wait", "--expire-in=10s", &cid]).await;
+    eventually("the end of the record", || async { !uploads().await.contains(&cid) }).await;
+    let backup = save_pinset(&cluster).await;
+    eventually("the expiry", || async { has_expired().await }).await;
+    upload().await;
+    eventually("the record", || async { uploads().await.contains(&cid) }).await;
+
+    restore_pinset(&cluster, &backup).await;
+
+    eventually("the second expiry", || async { has_expired().await }).await;
+    eventually("the record", || async { uploads().await.contains(&cid) }).await;
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    let read = Request::line(&format!("POST /api/v0/cat?offline=true&arg={cid}")).send(&proxy).await.unwrap();
+    assert_eq!(read.text(), "kept");
 }
 
 #[tokio::test(flavor = "multi_thread")]

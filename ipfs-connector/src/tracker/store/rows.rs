@@ -292,6 +292,21 @@ pub(super) async fn count_held(connection: &mut SqliteConnection, reason: HoldRe
     Ok(u64::try_from(count).unwrap_or(0))
 }
 
+pub(super) async fn adopted_direct(
+    connection: &mut SqliteConnection,
+    after: &CidBytes,
+    limit: usize,
+) -> Result<Vec<Item>> {
+    let rows = sqlx::query(select!("NOT INDEXED WHERE ownership = ? AND direct AND cid > ? ORDER BY cid LIMIT +?"))
+        .bind(Ownership::Adopted.number())
+        .bind(after.as_slice())
+        .bind(limit as i64)
+        .fetch_all(connection)
+        .await
+        .map_err(store_error("read adopted pins"))?;
+    rows.iter().map(item).collect()
+}
+
 /// Returns the unpin operations that are on hold for the given reason and follow the CID `after`, ordered by CID.
 pub(super) async fn held(
     connection: &mut SqliteConnection,
