@@ -335,12 +335,10 @@ impl Cluster {
         }
     }
 
-    /// Whether the cluster has had private content, for a change. A peer that was cut off may have missed the first such
-    /// content, so it catches up first.
-    pub async fn has_had_private(&self) -> Result<bool> {
-        let view = self.view_of_privacy().await?;
-        if view.has_had_private || view.ready {
-            return Ok(view.has_had_private);
+    /// Whether the cluster has had private content. This peer may have missed the first one, so it catches up before it says no.
+    pub async fn confirm_had_private(&self) -> Result<bool> {
+        if self.view_of_privacy().await?.has_had_private {
+            return Ok(true);
         }
 
         let catching_up = async {

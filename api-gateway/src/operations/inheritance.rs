@@ -15,21 +15,26 @@ use pinfold_common::model::request::NOBODY;
 use pinfold_common::model::requests::is_direct;
 use pinfold_common::model::viewer::Viewer;
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
+use pinfold_common::time::Timestamp;
 use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::KeepersCall;
 use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Consistency, RemovalsCall, UnpinnedCall};
 use pinfold_proto::ids::PeerBytes;
-use pinfold_proto::types::{DefaultPrivacy, Name, Pin, PublishName, Requester, Reservation};
+use pinfold_proto::monitor::VerdictsCall;
+use pinfold_proto::types::{DefaultPrivacy, Name, Pin, PublishName, Removal, Requester, Reservation};
 
 use super::Operations;
 use crate::auth::User;
+use crate::cluster::READ_DEADLINE;
 use crate::cluster::fanout::keepers;
 use crate::cluster::private_cids::{cover_versions, removals};
 use crate::index::{NameMatch, Query};
 
 /// Time for which requests share one search for private pins on silent peers.
 const OUTAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
+/// A peer may have stopped working this much earlier than the monitor has noticed, by the leader's clock.
+const SILENCE_MARGIN: Duration = Duration::from_secs(300);
 /// Limits of the search for private uploads and removals on silent peers.
 const MAX_PAGES: usize = 100;
 const LIST_DEADLINE: Duration = Duration::from_secs(20);
@@ -59,19 +64,21 @@ impl Operations {
         }
     }
 
+    /// As far as this peer knows. [`Cluster::confirm_had_private`](crate::cluster::Cluster::confirm_had_private) is certain.
     pub(super) async fn has_had_private(&self) -> Result<bool> {
-        self.cluster.has_had_private().await
+        Ok(self.cluster.view_of_privacy().await?.has_had_private)
     }
 
     async fn existing(&self, cid: &Cid) -> Result<Option<Pin>> {
         Ok(self.cluster.get(cid.to_bytes(), Consistency::Local).await?.pin)
     }
 
-    /// Completes a request that only names a CID.
-    pub(super) async fn inherit_privacy(&self, mut request: PinRequest) -> Result<PinRequest> {
+    /// Completes a request that only names a CID. The leader checks `has_had_private` if it is false.
+    pub(super) async fn inherit_privacy(&self, mut request: PinRequest, has_had_private: bool) -> Result<PinRequest> {
         let requester = request.requester.as_ref();
         request.default_privacy = self.default_privacy(user_of(requester));
-        if !self.has_had_private().await? {
+        request.assumes_no_private = !has_had_private && request.options.privacy.is_none();
+        if !has_had_private {
             return Ok(request);
         }
         if let Some(stated) = request.options.privacy {
@@ -128,8 +135,8 @@ impl Operations {
     /// content public without being told so.
     pub(super) async fn privacy_of_deployment(&self, user: &User, request: &PublishName) -> Result<Privacy> {
         let default = self.default_privacy(user.name());
-        if !self.has_had_private().await?
-            || request.settings.as_ref().is_some_and(|settings| settings.private.is_some())
+        if request.settings.as_ref().is_some_and(|settings| settings.private.is_some())
+            || !self.cluster.confirm_had_private().await?
         {
             return Ok(default);
         }
@@ -311,8 +318,16 @@ impl Operations {
     /// Assumes so if there are too many removals to tell.
     async fn has_private_removal_only_on(&self, silent: &[Vec<u8>]) -> Result<bool> {
         let mut pins = self.cluster.pins();
-        let is_only_there =
-            |pin: &Pin| !pin.allocations.is_empty() && pin.allocations.iter().all(|peer| silent.contains(peer));
+        let silent_since = self.silent_since(silent).await;
+        let is_only_there = |removal: &Removal| {
+            let holders = removal.pin.as_ref().map_or(&[][..], |pin| &pin.allocations);
+            let silent_holders = holders.iter().filter(|peer| silent.contains(peer)).count();
+            // The holders that answer have carried out the purge, so they know nothing.
+            if removal.purged && removal.time.is_none_or(|time| time.seconds >= silent_since) {
+                return holders.is_empty() || silent_holders > 0;
+            }
+            !holders.is_empty() && silent_holders == holders.len()
+        };
         let mut before = 0;
         for _ in 0..MAX_PAGES {
             let request = RemovalsCall {
@@ -321,7 +336,7 @@ impl Operations {
                 ..RemovalsCall::default()
             };
             let mut page = call("list the removed pins", LIST_DEADLINE, pins.removals(request)).await?;
-            page.removals.retain(|removal| removal.pin.as_ref().is_some_and(is_only_there));
+            page.removals.retain(is_only_there);
             cover_versions(&self.cluster, &mut page.removals).await?;
             if page.removals.iter().any(|removal| privacy::stored_in_private(removal).is_some()) {
                 return Ok(true);
@@ -332,6 +347,16 @@ impl Operations {
             }
         }
         Ok(true)
+    }
+
+    /// A Unix time at which all these peers still worked, or 0 if the monitor knows none.
+    async fn silent_since(&self, silent: &[Vec<u8>]) -> i64 {
+        let asked = call("ask the monitor", READ_DEADLINE, self.cluster.monitor().verdicts(VerdictsCall {})).await;
+        let Ok(reply) = asked else { return 0 };
+        let verdicts = reply.verdicts.iter().filter(|verdict| silent.contains(&verdict.peer_id));
+        let longest_ms = verdicts.map(|verdict| verdict.ping_age_ms.saturating_add(verdict.ipfs_down_for_ms)).max();
+        let seconds = longest_ms.unwrap_or(u64::MAX) / 1000 + SILENCE_MARGIN.as_secs();
+        Timestamp::now().seconds.saturating_sub_unsigned(seconds).max(0)
     }
 
     /// Whether the user has a private request with this name, or with no name and this file name.

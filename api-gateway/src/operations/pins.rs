@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use pinfold_common::model::pin::PinRequest;
+use pinfold_common::model::privacy::FIRST_PRIVATE;
 use pinfold_common::model::viewer::{Viewer, part_of_user};
 use pinfold_common::rpc::channel::{call, explain_call};
 use pinfold_common::{Cid, Error, Result, ids};
@@ -32,9 +33,15 @@ impl Operations {
         let viewer = user.require_own(Permission::Pin)?;
         let cid = request.cid;
         let request = PinRequest { requester: user.acting_for(request.requester.as_ref())?, ..request };
-        let request = self.inherit_privacy(request).await?;
-        let call = PinCall { request: Some(request.into()), request_key: user.own_key(request_key) };
-        let pinned = self.cluster.pin(call).await;
+        let request_key = user.own_key(request_key);
+        let send = |request: PinRequest| {
+            self.cluster.pin(PinCall { request: Some(request.into()), request_key: request_key.clone() })
+        };
+        let request = self.inherit_privacy(request, self.has_had_private().await?).await?;
+        let mut pinned = send(request.clone()).await;
+        if pinned.as_ref().is_err_and(|error| error.message.contains(FIRST_PRIVATE)) {
+            pinned = send(self.inherit_privacy(request, true).await?).await;
+        }
         audit::record(user, "pin", &cid, &pinned);
         pinned.map(|reply| privacy::reply(&viewer, reply)).map_err(|error| privacy::error(&viewer, error))
     }
@@ -65,10 +72,10 @@ impl Operations {
     async fn inherit_privacy_of_item(&self, mut item: types::PinRequest) -> Result<types::PinRequest> {
         let user = item.requester.as_ref().map_or("", |requester| &requester.user);
         item.private_by_default = self.default_privacy(user).is_private();
-        if self.has_had_private().await?
-            && let Ok(request) = PinRequest::try_from(item.clone())
-        {
-            return Ok(self.inherit_privacy(request).await?.into());
+        if !self.has_had_private().await? {
+            item.assumes_no_private = item.options.as_ref().is_none_or(|options| options.private.is_none());
+        } else if let Ok(request) = PinRequest::try_from(item.clone()) {
+            return Ok(self.inherit_privacy(request, true).await?.into());
         }
         Ok(item)
     }

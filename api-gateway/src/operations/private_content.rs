@@ -245,7 +245,7 @@ impl Operations {
     pub(super) async fn is_secret(&self, cid: &Cid) -> Result<bool> {
         Ok(match standing(&self.cluster, cid).await? {
             Some(privacy) => privacy.is_private(),
-            None => self.cluster.view_of_privacy().await?.has_had_private && self.is_within_private(None, cid).await?,
+            None => self.has_had_private().await? && self.is_within_private(None, cid).await?,
         })
     }
 }

@@ -223,6 +223,8 @@ pub struct PinRequest {
     pub default_privacy: Privacy,
     /// Whether the cluster has had the content, so that a private pin need not ask other IPFS nodes.
     pub is_known: bool,
+    /// Whether nothing was looked up for `default_privacy`. The leader refuses the request if anything was ever private.
+    pub assumes_no_private: bool,
 }
 
 impl PinRequest {
@@ -244,6 +246,7 @@ impl PinRequest {
             is_undo: false,
             default_privacy: Privacy::Public,
             is_known: false,
+            assumes_no_private: false,
         }
     }
 }
@@ -413,6 +416,7 @@ impl From<PinRequest> for types::PinRequest {
             is_undo: request.is_undo,
             private_by_default: request.default_privacy.is_private(),
             is_known: request.is_known,
+            assumes_no_private: request.assumes_no_private,
         }
     }
 }
@@ -444,6 +448,7 @@ impl TryFrom<types::PinRequest> for PinRequest {
             is_undo: request.is_undo,
             default_privacy: Privacy::of(request.private_by_default),
             is_known: request.is_known,
+            assumes_no_private: request.assumes_no_private,
         })
     }
 }
@@ -514,6 +519,7 @@ impl TryFrom<api::PinRequest> for PinRequest {
             is_undo: false,
             private_by_default: false,
             is_known: false,
+            assumes_no_private: false,
         };
         whole.try_into()
     }

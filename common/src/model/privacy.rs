@@ -13,6 +13,8 @@ pub const PRIVACY_VERSION: u32 = 7;
 /// Marks private pins in the exports of clients that would drop their privacy.
 pub const PRIVATE_KEY: &str = "pinfold-private";
 
+/// Why the leader refuses a request that assumes that nothing was ever private.
+pub const FIRST_PRIVATE: &str = "the cluster has just got its first private content; try again";
 pub const AS_IN_BACKUP: &str =
     "what was restored is private or public as it was in the backup, whatever it has been since";
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use pinfold_common::model::names::{holding_name, payer};
 use pinfold_common::model::pin::PinRequest;
 use pinfold_common::model::pin::Privacy;
-use pinfold_common::model::privacy::has_private_request;
+use pinfold_common::model::privacy::{FIRST_PRIVATE, has_private_request};
 use pinfold_common::model::request::Request;
 use pinfold_common::model::requests::Requests;
 use pinfold_common::{Code, Error, Result};
@@ -177,6 +177,9 @@ fn draft_pin(
     ledger: &mut Ledger,
     context: RuleContext,
 ) -> Result<Draft> {
+    if request.assumes_no_private && privacy::was_used(&facts.settings) {
+        return Err(Error::unavailable(FIRST_PRIVATE));
+    }
     let existing_pin = rows.pins.get(&request.cid.into()).cloned();
     let source = rules::source_of(request).and_then(|cid| rows.pins.get(&cid));
     if let Some(saved) = request.object.as_ref().and_then(|object| object.saved.as_ref()) {

@@ -3,6 +3,7 @@
 use pinfold_common::formats::json::AddedJson;
 use pinfold_tests::router;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use ctl::local::cluster::Ipfs;
 use pinfold_common::security::tls::ServiceKind;
@@ -11,6 +12,7 @@ use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TestCluster, programs};
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::stored;
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::{add, ask_gateway, assert_hidden, is_served, piece_cid};
@@ -147,6 +149,53 @@ async fn a_part_of_private_content_is_not_pinned_in_public_while_its_peer_is_dow
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_part_of_purged_private_content_is_not_pinned_in_public_while_one_of_its_peers_has_missed_the_purge() {
+    let cluster = TestCluster::start(3).await;
+    let cid = add(&cluster, &[1, 2], &["--private", "--replication=2", "--allocations=peer1,peer2"]).await;
+    cluster.settle().await;
+    cluster.peer(2).service(ServiceKind::Connector).unwrap().stop().await;
+    cluster.ctl_prints(0, &["pin", "rm", "--no-status", "--purge", &cid]).await;
+    eventually("the purge", || async { stored::intact(cluster.peer(1), &[1, 2]).is_empty() }).await;
+
+    let refusal = cluster.rest(0).post(&format!("/pins/{}", piece_cid(1))).await;
+
+    assert!(refusal.status >= 400 && refusal.text().contains("--public"), "{}", refusal.text());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_that_has_waited_at_a_stalled_peer_inherits_from_the_first_private_content() {
+    let cluster = TestCluster::start(3).await;
+    let leader = cluster.leader(&[0, 1, 2]).await;
+    let stalled = (leader + 1) % 3;
+    let consensus = cluster.peer(stalled).service(ServiceKind::Consensus).unwrap();
+    consensus.signal(Signal::STOP).unwrap();
+    let holder = format!("user-allocations={}&replication=1", cluster.peer(leader).peer_id);
+    let options = format!("{}&{holder}&private=true", stored::AS_PIECES);
+    let (entry, file) = (cluster.rest(leader), stored::file(&[1, 2]));
+    let route = format!("/pins/{}", piece_cid(1));
+
+    // The upload returns only when the stalled peer obeys.
+    let adding = entry.add(&options, "file", &file);
+    let pinning = async {
+        eventually("the private pin", || async { !entry.allocations().await.is_empty() }).await;
+        let waiting = cluster.rest(stalled);
+        let resuming = async {
+            // Without this pause the test passes too, but the request may not have arrived in time to show a fault.
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            consensus.signal(Signal::CONT).unwrap();
+        };
+        let (first, ()) = tokio::join!(waiting.post(&route), resuming);
+        if first.status == 200 {
+            return first;
+        }
+        eventually("the pin", || async { Some(waiting.post(&route).await).filter(|reply| reply.status == 200) }).await
+    };
+    let (_, pinned) = tokio::join!(adding, pinning);
+
+    assert_eq!(pinned.json()["private"], true, "{}", pinned.text());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pins_without_a_flag_go_on_if_all_private_content_has_a_peer_that_answers() {
     let cluster = TestCluster::start(3).await;
     add(&cluster, &[1, 2], &["--private", "--replication=2", "--allocations=peer1,peer2"]).await;
@@ -178,28 +227,60 @@ async fn a_part_of_a_private_upload_or_of_a_pin_on_every_peer_is_not_published_w
     }
 }
 
+/// A cluster whose Kubo API fetches foreign content, and the CIDs for which it has asked its router.
+struct Overheard {
+    cluster: TestCluster,
+    heard: Arc<Mutex<Vec<String>>>,
+}
+
+impl Overheard {
+    async fn start(peers: u16) -> Overheard {
+        let heard = Arc::new(Mutex::new(Vec::new()));
+        let recorder = heard.clone();
+        let record = move |cid: &str| {
+            recorder.lock().unwrap().push(cid.to_owned());
+            None
+        };
+        let routers = json!([router::serve("application/json", record).await]);
+        let settings = vec![("ipfs.routers", routers), ("api.ipfsproxy.content", json!("any"))];
+        Overheard { cluster: TestCluster::start_with(peers, EMBEDDED, settings).await, heard }
+    }
+
+    /// Whether a read at the first peer asks the router.
+    async fn is_asked_for(&self, cid: String) -> bool {
+        let request = Request::new("POST", &format!("/api/v0/cat?timeout=3s&arg={cid}"));
+        assert_ne!(request.send(&self.cluster.port(0, "api.ipfsproxy")).await.unwrap().status, 200);
+        self.heard.lock().unwrap().contains(&cid)
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_asks_no_router_while_the_peer_of_a_private_pin_is_down() {
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let recorder = heard.clone();
-    let record = move |cid: &str| {
-        recorder.lock().unwrap().push(cid.to_owned());
-        None
-    };
-    let routers = json!([router::serve("application/json", record).await]);
-    let settings = vec![("ipfs.routers", routers), ("api.ipfsproxy.content", json!("any"))];
-    let cluster = TestCluster::start_with(2, EMBEDDED, settings).await;
-    add(&cluster, &[1, 2], &["--private", "--replication=1", "--allocations=peer1"]).await;
+    let overheard = Overheard::start(2).await;
+    let cluster = &overheard.cluster;
+    add(cluster, &[1, 2], &["--private", "--replication=1", "--allocations=peer1"]).await;
     cluster.settle().await;
-    let is_asked_for = async |cid: String| {
-        let request = Request::new("POST", &format!("/api/v0/cat?timeout=3s&arg={cid}"));
-        assert_ne!(request.send(&cluster.port(0, "api.ipfsproxy")).await.unwrap().status, 200);
-        heard.lock().unwrap().contains(&cid)
-    };
 
-    assert!(is_asked_for(piece_cid(9)).await);
+    assert!(overheard.is_asked_for(piece_cid(9)).await);
     cluster.peer(1).service(ServiceKind::Connector).unwrap().stop().await;
-    assert!(!is_asked_for(piece_cid(1)).await);
+    assert!(!overheard.is_asked_for(piece_cid(1)).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_whose_consensus_service_has_missed_the_first_private_pin_asks_no_router_for_it() {
+    let overheard = Overheard::start(3).await;
+    let cluster = &overheard.cluster;
+    assert!(overheard.is_asked_for(piece_cid(9)).await);
+    cluster.peer(0).service(ServiceKind::Consensus).unwrap().stop().await;
+    cluster.leader(&[1, 2]).await;
+
+    let options =
+        format!("{}&user-allocations={}&replication=1&private=true", stored::AS_PIECES, cluster.peer(1).peer_id);
+    let added = cluster.rest(1).add(&options, "file", &stored::file(&[1, 2])).await;
+    assert_eq!(added.status, 200, "{}", added.text());
+    cluster.peer(1).service(ServiceKind::Connector).unwrap().stop().await;
+
+    assert!(!overheard.is_asked_for(piece_cid(1)).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

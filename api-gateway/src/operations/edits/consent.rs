@@ -56,7 +56,7 @@ impl Operations {
         edit: &Edit,
         cid: Cid,
     ) -> Result<Seen> {
-        if edit.is_public || name.private || !self.has_had_private().await? {
+        if edit.is_public || name.private || !self.cluster.confirm_had_private().await? {
             return Ok(Seen::All);
         }
         let (entries, seen) =
