@@ -7,7 +7,7 @@ use pinfold_common::machine::member::REJOINED_FILE;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::consensus::WatchCall;
 use pinfold_proto::consensus::peers_client::PeersClient;
-use pinfold_test_http::{Part, Request};
+use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, internal_channel, programs};
 use pinfold_tests::{process, stored};
@@ -529,33 +529,6 @@ async fn a_private_request_of_a_tenant_that_a_restore_has_lost_is_private_when_i
     ctl_prints(first, &[tom, "pin", "add", "--wait", &cid]).await;
 
     assert!(ctl_prints(first, &[tom, "pin", "ls", &cid]).await.to_lowercase().contains("private"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_expired_pin_that_a_restore_brings_back_does_not_end_a_later_upload_without_a_pin() {
-    let cluster = start(1).await;
-    let proxy = cluster.port(0, "api.ipfsproxy");
-    let upload = async || {
-        let request = Request::line("POST /api/v0/add?pin=false").multipart(&[Part::file("f", b"kept")]);
-        request.send(&proxy).await.unwrap().json()["Hash"].as_str().unwrap().to_owned()
-    };
-    let uploads = async || cluster.ctl_prints(0, &["--enc=json", "uploads", "ls"]).await;
-    let has_expired = async || cluster.rest(0).allocations().await.is_empty();
-    let cid = upload().await;
-    cluster.ctl_prints(0, &["pin", "add", "--wait", "--expire-in=10s", &cid]).await;
-    eventually("the end of the record", || async { !uploads().await.contains(&cid) }).await;
-    let backup = save_pinset(&cluster).await;
-    eventually("the expiry", || async { has_expired().await }).await;
-    upload().await;
-    eventually("the record", || async { uploads().await.contains(&cid) }).await;
-
-    restore_pinset(&cluster, &backup).await;
-
-    eventually("the second expiry", || async { has_expired().await }).await;
-    eventually("the record", || async { uploads().await.contains(&cid) }).await;
-    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
-    let read = Request::line(&format!("POST /api/v0/cat?offline=true&arg={cid}")).send(&proxy).await.unwrap();
-    assert_eq!(read.text(), "kept");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,7 @@ use pinfold_proto::ids::CidBytes;
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::storage::upload_change::Change;
 use pinfold_proto::storage::{Setting, UploaderPin};
-use pinfold_proto::types::{Reservation, UploadCopy, UploadEnd, UploadPosition};
+use pinfold_proto::types::{Pin, Reservation, UploadCopy, UploadEnd, UploadPosition};
 use tokio::time::{Instant, sleep};
 
 use super::covering::Search;
@@ -174,11 +174,8 @@ async fn end_pinned(cluster: &Cluster, term: u64, awaited: &[UploaderPin], unsto
     awaited_at.extend(awaited.iter().filter(|pin| !pin.only_root).map(|pin| (pin.cid().clone(), pin.index)));
     let cids: Vec<CidBytes> = awaited_at.keys().cloned().collect();
     let mut pins = cluster.state.get_many(&cids).await.map_err(unreadable)?;
-    // A restore may bring back a request that has expired long ago.
     let now = Timestamp::now().seconds;
-    pins.retain(|_, pin| {
-        has_records && Requests::without_labels(pin).of_user(user).any(|request| !request.needs.expiry.has_passed(now))
-    });
+    pins.retain(|_, pin| has_records && can_replace_uploads(pin, user, now));
 
     let asked = pins.values().filter(|pin| pin.stored || unstored == Unstored::Ask);
     let asked: Vec<Awaited> = asked.map(|pin| Awaited::by(user, pin)).collect();
@@ -200,4 +197,26 @@ async fn end_pinned(cluster: &Cluster, term: u64, awaited: &[UploaderPin], unsto
     let done = awaited.iter().filter(|pin| !pins.contains_key(pin.cid()) || complete.contains(pin.cid()));
     commit(cluster, term, ends.chain(done.cloned().map(Change::ForgetPin)).collect(), 0).await?;
     Ok(pins.values().all(|pin| !pin.stored || complete.contains(pin.cid())))
+}
+
+/// A restore may bring back a request that has expired long ago.
+fn can_replace_uploads(pin: &Pin, user: &str, now_seconds: i64) -> bool {
+    Requests::without_labels(pin).of_user(user).any(|request| !request.needs.expiry.has_passed(now_seconds))
+}
+
+#[cfg(test)]
+mod tests {
+    use pinfold_proto::types::PinOptions;
+
+    use super::*;
+
+    #[test]
+    fn only_a_request_of_the_uploader_that_has_not_expired_replaces_uploads() {
+        let options = PinOptions { expire_at_seconds: 100, ..PinOptions::default() };
+        let pin = Pin { options: Some(options), owners: vec!["ann".to_owned()], ..Pin::default() };
+
+        assert!(can_replace_uploads(&pin, "ann", 99));
+        assert!(!can_replace_uploads(&pin, "ann", 101));
+        assert!(!can_replace_uploads(&pin, "bob", 99));
+    }
 }
