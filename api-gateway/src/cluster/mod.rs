@@ -7,6 +7,7 @@ pub mod fanout;
 mod last_allocation;
 mod names;
 mod pin_stream;
+mod privacy_used;
 pub mod private_cids;
 mod streams;
 
@@ -14,7 +15,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::TryFutureExt as _;
 use parking_lot::Mutex;
 use pinfold_common::model::peerset::{PeerInfo, PeersHandle, View};
 use pinfold_common::model::pin::PinRequest;
@@ -23,7 +23,7 @@ use pinfold_common::security::secret::Secrets;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::tasks::finite;
-use pinfold_common::{Code, Error, PeerId, Result};
+use pinfold_common::{Error, PeerId, Result};
 use pinfold_proto::connector::blocks_client::BlocksClient;
 use pinfold_proto::connector::challenges_client::ChallengesClient;
 use pinfold_proto::connector::disks_client::DisksClient;
@@ -71,8 +71,6 @@ pub const RESOLVE_DEADLINE: Duration = Duration::from_secs(60);
 const DIRECTORY_DEADLINE: Duration = Duration::from_millis(500);
 /// Maximum age of the cached directory.
 const DIRECTORY_TTL: Duration = Duration::from_secs(1);
-/// Maximum time for which a request waits until a starting peer is ready.
-const START_DEADLINE: Duration = Duration::from_secs(15);
 
 pub struct Cluster {
     pub own: PeerId,
@@ -321,39 +319,6 @@ impl Cluster {
 
     pub fn view(&self) -> Arc<View> {
         self.peers.current()
-    }
-
-    /// Like [`Cluster::view`], but waits until the view knows whether the cluster has had private content.
-    pub async fn view_of_privacy(&self) -> Result<Arc<View>> {
-        let mut views = self.peers.subscribe();
-        let known = views.wait_for(|view| view.has_had_private || !view.is_starting);
-        match tokio::time::timeout(START_DEADLINE, known).await {
-            Ok(Ok(view)) => Ok(view.clone()),
-            Ok(Err(_)) | Err(_) => {
-                Err(Error::unavailable(format!("this peer is not ready yet: {}", self.view().not_ready_reason)))
-            }
-        }
-    }
-
-    /// Whether the cluster has had private content. This peer may have missed the first one, so it catches up before it says no.
-    pub async fn confirm_had_private(&self) -> Result<bool> {
-        if self.view_of_privacy().await?.has_had_private {
-            return Ok(true);
-        }
-
-        let catching_up = async {
-            let position = consensus::PositionCall { consistency: consensus::Consistency::Linearizable.into() };
-            call("catch up with the leader", WRITE_DEADLINE, self.pins().position(position)).await?;
-            let mut peerset = self.peerset().max_decoding_message_size(MAX_MESSAGE_BYTES);
-            let first_view = async { peerset.watch(consensus::WatchCall {}).await?.into_inner().message().await };
-            call("read the peerset", READ_DEADLINE, first_view.map_ok(tonic::Response::new)).await
-        };
-        match catching_up.await {
-            Ok(view) => Ok(view.is_none_or(|view| view.has_had_private)),
-            // The change itself has not been sent.
-            Err(error) if error.code == Code::OutcomeUnknown => Err(Error::unavailable(error.message)),
-            Err(error) => Err(error),
-        }
     }
 
     /// Returns the log index that a read must wait for. The read then includes all writes made through this gateway.

@@ -73,7 +73,8 @@ impl Operations {
         let user = item.requester.as_ref().map_or("", |requester| &requester.user);
         item.private_by_default = self.default_privacy(user).is_private();
         if !self.has_had_private().await? {
-            item.assumes_no_private = item.options.as_ref().is_none_or(|options| options.private.is_none());
+            let is_unstated = item.options.as_ref().is_none_or(|options| options.private.is_none());
+            item.assumes_no_private = is_unstated && self.cluster.knows_privacy();
         } else if let Ok(request) = PinRequest::try_from(item.clone()) {
             return Ok(self.inherit_privacy(request, true).await?.into());
         }

@@ -43,6 +43,14 @@ pub(super) async fn may_be_private(context: &AddContext, params: &AddParams) -> 
     Ok(may_inherit || is_private(context, params))
 }
 
+/// Makes sure that this peer has not missed the first private content of the cluster, if the upload may inherit from it.
+pub(super) async fn catch_up(context: &AddContext, params: &AddParams) -> Result<()> {
+    if let Some(operations) = context.operations.as_ref().filter(|_| params.pin.privacy.is_none()) {
+        operations.cluster.confirm_had_private().await?;
+    }
+    Ok(())
+}
+
 /// Returns the privacy of each root. Each comes with its file name.
 pub(super) async fn of_roots(
     context: &AddContext,
