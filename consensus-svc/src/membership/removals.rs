@@ -154,8 +154,8 @@ impl Removal {
         }
         if let Some(cid) = optional_cid(&held.weakened)? {
             return Err(Error::unavailable(format!(
-                "the peer keeps all blocks of {cid}, but a restore has left only a direct pin; keep them with `ctl pin add \
-                 --mode recursive {cid}`, or give them up with --force"
+                "a restore may have left only a direct or expiring pin of {cid}, which this peer keeps whole; keep it with `ctl pin \
+                 add --mode recursive --expire-in never {cid}`, or go on with --force"
             )));
         }
         Ok(())

@@ -120,8 +120,8 @@ impl Holdings for HoldingsService {
     async fn unapproved(&self, request: Request<UnapprovedCall>) -> Result<Response<UnapprovedReply>, Status> {
         self.0.tracker.wait_for_index(request.get_ref().min_index).await;
         let count = self.0.tracker.count_held().await?;
-        let weakened = self.0.tracker.find_weakened().await?.unwrap_or_default().into();
-        Ok(Response::new(UnapprovedReply { count, weakened }))
+        let weakened = if count == 0 { self.0.tracker.find_weakened().await? } else { None };
+        Ok(Response::new(UnapprovedReply { count, weakened: weakened.unwrap_or_default().into() }))
     }
 
     async fn remainders(&self, request: Request<RemaindersCall>) -> Result<Response<RemaindersReply>, Status> {

@@ -58,7 +58,7 @@ use self::queue::{Queue, update_rows};
 use crate::error::Result;
 use crate::health::Health;
 use crate::node::{IpfsNode, PinState};
-use crate::tracker::plan::item::{HoldReason, Item};
+use crate::tracker::plan::item::{Assignment, HoldReason, Item};
 use crate::tracker::plan::operation::{self, Outcome};
 use crate::tracker::store::{RowUpdate, Store};
 
@@ -243,17 +243,20 @@ impl Tracker {
         Ok(count)
     }
 
-    /// Returns a pin that is direct in the pinset, and whose other blocks this peer keeps because a request was lost.
+    /// Returns a pin of this peer that may have lost a request, and that is direct or expires. A copy on another peer would then
+    /// lack blocks, or end without an approval.
     pub async fn find_weakened(&self) -> Result<Option<CidBytes>> {
         const PAGE: usize = 256;
 
         let mut after = CidBytes::default();
         loop {
-            let page = self.store.adopted_direct(&after, PAGE).await?;
+            let page = self.store.adopted(&after, PAGE).await?;
             let Some(last) = page.last() else { return Ok(None) };
             after.clone_from(&last.cid);
-            for item in page.into_iter().filter(Item::has_direct_pin) {
-                if self.node.pin_state(&cid_from_bytes(&item.cid)?).await?.is(PinMode::Recursive) {
+            for item in page.into_iter().filter(|item| item.assignment == Assignment::Local) {
+                let cid = cid_from_bytes(&item.cid)?;
+                if item.expires() || (item.has_direct_pin() && self.node.pin_state(&cid).await?.is(PinMode::Recursive))
+                {
                     return Ok(Some(item.cid));
                 }
             }

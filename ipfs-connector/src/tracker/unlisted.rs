@@ -97,7 +97,7 @@ impl Follower<'_> {
 
 /// Whether the node has a private pin. Those that `listed` has as private pins of the pinset do not count.
 async fn has_private_pin(node: &EmbeddedNode, listed: Option<&Store>) -> Result<bool> {
-    let is_listed = |row: &Item| !row.pin.is_empty() && !row.is_held_removal() && row.exposure() != Exposure::All;
+    let is_listed = |row: &Item| !row.pin.is_empty() && row.hold.is_none() && row.exposure() != Exposure::All;
     let mut after = None;
     loop {
         let pins = node.store().pins_after(after.as_ref(), PAGE).await?;

@@ -5,8 +5,10 @@ use std::process::Stdio;
 
 use pinfold_common::machine::member::REJOINED_FILE;
 use pinfold_common::security::tls::ServiceKind;
-use pinfold_proto::consensus::WatchCall;
+use pinfold_proto::consensus::decide_call::Call;
 use pinfold_proto::consensus::peers_client::PeersClient;
+use pinfold_proto::consensus::space_client::SpaceClient;
+use pinfold_proto::consensus::{DecideCall, ReportPrivateCall, WatchCall};
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::{eventually, progress};
 use pinfold_tests::cluster::{TIMEOUT, TestCluster, internal_channel, programs};
@@ -97,11 +99,9 @@ async fn a_part_of_a_held_private_pin_is_not_pinned_in_public_while_its_peer_is_
     connector.resume().await;
     wait_for_text(first, &["approve"], &lost).await;
     ctl_prints(first, &["approve", "--all"]).await;
-    let peers = PeersClient::new(internal_channel(cluster.peer(0), ServiceKind::Consensus));
     eventually("the report", || async {
         ctl(first, &["ipfs", "gc"]).await;
-        let view = peers.clone().watch(WatchCall {}).await.ok()?.into_inner().message().await.ok()??;
-        progress(view.with_unlisted_private).is_empty().then_some(())
+        progress(with_unlisted_private(&cluster).await).is_empty()
     })
     .await;
     connector.stop().await;
@@ -204,24 +204,60 @@ async fn the_removal_of_a_peer_waits_for_the_approval_of_a_copy_that_a_restore_h
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_removal_of_a_peer_waits_while_it_has_the_whole_copy_of_a_direct_pin_of_all_peers() {
+async fn the_removal_of_a_peer_waits_while_only_it_knows_that_a_restore_has_weakened_a_pin_of_all_peers() {
+    for weaker in ["--mode=direct", "--expire-in=1h"] {
+        let cluster = start(2).await;
+        let first = &cluster.peer(0).folder;
+        let (cid, _) = add_file(&cluster, &["--replication=1", "--allocations=peer1"]).await;
+        ctl_prints(first, &["pin", "rm", "--wait", &cid]).await;
+        ctl_prints(first, &["pin", "add", "--wait", weaker, "--replication=-1", &cid]).await;
+        let backup = save_pinset(&cluster).await;
+        ctl_prints(first, &["pin", "rm", "--wait", &cid]).await;
+        ctl_prints(first, &["pin", "add", "--wait", "--replication=1", "--allocations=peer1", &cid]).await;
+        restore_and_rejoin(&cluster, &backup).await;
+        crate::pinning::settled(&cluster, 0, &cid, 2).await;
+
+        let mut removal = Removal::of_second_peer(first);
+
+        removal.wait_for("only a direct or expiring pin").await;
+        ctl_prints(first, &["pin", "add", "--no-status", "--mode=recursive", "--expire-in=never", &cid]).await;
+        removal.wait_for("| removed").await;
+        assert_eq!(stored::intact(cluster.peer(0), &[1, 2]), [1, 2]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_private_copy_counts_as_unlisted_if_the_restored_pin_is_on_another_peer() {
     let cluster = start(2).await;
     let first = &cluster.peer(0).folder;
-    let (cid, _) = add_file(&cluster, &["--replication=1", "--allocations=peer1"]).await;
-    ctl_prints(first, &["pin", "rm", "--wait", &cid]).await;
-    ctl_prints(first, &["pin", "add", "--wait", "--mode=direct", "--replication=-1", &cid]).await;
+    let (cid, _) = add_file(&cluster, &["--private", "--replication=1", "--allocations=peer0"]).await;
     let backup = save_pinset(&cluster).await;
     ctl_prints(first, &["pin", "rm", "--wait", &cid]).await;
-    ctl_prints(first, &["pin", "add", "--wait", "--replication=1", "--allocations=peer1", &cid]).await;
+    ctl_prints(first, &["pin", "add", "--wait", "--private", "--replication=1", "--allocations=peer1", &cid]).await;
     restore_and_rejoin(&cluster, &backup).await;
-    crate::pinning::settled(&cluster, 0, &cid, 2).await;
+    wait_for_text(first, &["approve"], &cid).await;
+    let second = cluster.peer(1).peer_id.to_bytes();
 
-    let mut removal = Removal::of_second_peer(first);
+    // Both peers check at the same interval. The first one has nothing unlisted, and is marked again to pass the time.
+    let space = SpaceClient::new(internal_channel(cluster.peer(0), ServiceKind::Consensus));
+    let own = cluster.peer(0).peer_id.to_bytes();
+    for _ in 0..3 {
+        eventually("the report", || async {
+            ctl(first, &["ipfs", "gc"]).await;
+            !progress(with_unlisted_private(&cluster).await).contains(&own)
+        })
+        .await;
+        let mark = Call::ReportPrivate(ReportPrivateCall { peer_id: own.clone(), has_unlisted: true });
+        space.clone().decide(DecideCall { call: Some(mark) }).await.unwrap();
+    }
 
-    removal.wait_for("only a direct pin").await;
-    ctl_prints(first, &["pin", "add", "--no-status", "--mode=recursive", &cid]).await;
-    removal.wait_for("| removed").await;
-    assert_eq!(stored::intact(cluster.peer(0), &[1, 2]), [1, 2]);
+    assert!(with_unlisted_private(&cluster).await.contains(&second));
+}
+
+async fn with_unlisted_private(cluster: &TestCluster) -> Vec<Vec<u8>> {
+    let mut peers = PeersClient::new(internal_channel(cluster.peer(0), ServiceKind::Consensus));
+    let mut views = peers.watch(WatchCall {}).await.unwrap().into_inner();
+    views.message().await.unwrap().unwrap().with_unlisted_private
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -127,6 +127,12 @@ impl Item {
             && types::Pin::decode(self.pin.as_slice()).is_ok_and(|pin| !is_direct(pin.max_depth))
     }
 
+    /// Whether all requests in the pinset expire.
+    pub fn expires(&self) -> bool {
+        let options = types::Pin::decode(self.pin.as_slice()).ok().and_then(|pin| pin.options);
+        options.is_some_and(|options| options.expire_at_seconds > 0)
+    }
+
     /// Whether all requests in the pinset are direct.
     pub fn has_direct_pin(&self) -> bool {
         self.mode == PinMode::Direct

@@ -494,10 +494,10 @@ impl Store {
         rows::held(&mut connection, reason, after, limit).await
     }
 
-    /// Returns the direct pins with the ownership `Adopted` that follow the CID `after`, ordered by CID. No index has them.
-    pub async fn adopted_direct(&self, after: &CidBytes, limit: usize) -> Result<Vec<Item>> {
+    /// Returns the pins with the ownership `Adopted` that follow the CID `after`, ordered by CID. No index has them.
+    pub async fn adopted(&self, after: &CidBytes, limit: usize) -> Result<Vec<Item>> {
         let mut connection = self.reader().await?;
-        rows::adopted_direct(&mut connection, after, limit).await
+        rows::adopted(&mut connection, after, limit).await
     }
 
     async fn reader(&self) -> Result<sqlx::pool::PoolConnection<sqlx::Sqlite>> {

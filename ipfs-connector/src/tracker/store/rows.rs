@@ -292,12 +292,8 @@ pub(super) async fn count_held(connection: &mut SqliteConnection, reason: HoldRe
     Ok(u64::try_from(count).unwrap_or(0))
 }
 
-pub(super) async fn adopted_direct(
-    connection: &mut SqliteConnection,
-    after: &CidBytes,
-    limit: usize,
-) -> Result<Vec<Item>> {
-    let rows = sqlx::query(select!("NOT INDEXED WHERE ownership = ? AND direct AND cid > ? ORDER BY cid LIMIT +?"))
+pub(super) async fn adopted(connection: &mut SqliteConnection, after: &CidBytes, limit: usize) -> Result<Vec<Item>> {
+    let rows = sqlx::query(select!("WHERE ownership = ? AND cid > ? ORDER BY cid LIMIT +?"))
         .bind(Ownership::Adopted.number())
         .bind(after.as_slice())
         .bind(limit as i64)
