@@ -34,7 +34,7 @@ use crate::index::{NameMatch, Query};
 /// Time for which requests share one search for private pins on silent peers.
 const OUTAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
 /// A peer may have stopped working this much earlier than the monitor has noticed, by the leader's clock.
-const SILENCE_MARGIN: Duration = Duration::from_secs(300);
+const SILENCE_MARGIN: Duration = Duration::from_secs(30);
 /// Limits of the search for private uploads and removals on silent peers.
 const MAX_PAGES: usize = 100;
 const LIST_DEADLINE: Duration = Duration::from_secs(20);
@@ -77,7 +77,8 @@ impl Operations {
     pub(super) async fn inherit_privacy(&self, mut request: PinRequest, has_had_private: bool) -> Result<PinRequest> {
         let requester = request.requester.as_ref();
         request.default_privacy = self.default_privacy(user_of(requester));
-        request.assumes_no_private = !has_had_private && request.options.privacy.is_none();
+        request.assumes_no_private =
+            !has_had_private && request.options.privacy.is_none() && self.cluster.knows_privacy();
         if !has_had_private {
             return Ok(request);
         }
@@ -320,7 +321,11 @@ impl Operations {
         let mut pins = self.cluster.pins();
         let silent_since = self.silent_since(silent).await;
         let is_only_there = |removal: &Removal| {
-            let holders = removal.pin.as_ref().map_or(&[][..], |pin| &pin.allocations);
+            let Some(Pin { allocations: holders, leaving, .. }) = &removal.pin else { return false };
+            // The new holders of a pin that was moving may have nothing.
+            if leaving.iter().any(|peer| silent.contains(peer)) {
+                return true;
+            }
             let silent_holders = holders.iter().filter(|peer| silent.contains(peer)).count();
             // The holders that answer have carried out the purge, so they know nothing.
             if removal.purged && removal.time.is_none_or(|time| time.seconds >= silent_since) {

@@ -55,7 +55,13 @@ fn purged(pin: &Pin, request: &Request) -> Pin {
         return bare;
     }
     let options = PinOptions { private: Some(true), ..PinOptions::default() };
-    Pin { options: Some(options), allocations: pin.allocations.clone(), stored: pin.stored, ..bare }
+    Pin {
+        options: Some(options),
+        allocations: pin.allocations.clone(),
+        leaving: pin.leaving.clone(),
+        stored: pin.stored,
+        ..bare
+    }
 }
 
 /// Splits the removal of a whole pin, as 0.3.0 has stored it.

@@ -2,6 +2,7 @@
 
 use pinfold_common::formats::json::AddedJson;
 use pinfold_tests::router;
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::stored;
 use rustix::process::Signal;
 use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
 
 use super::{add, ask_gateway, assert_hidden, is_served, piece_cid};
 use crate::joining::join_with_variables;
@@ -163,6 +165,24 @@ async fn a_part_of_purged_private_content_is_not_pinned_in_public_while_one_of_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_part_of_a_private_pin_is_not_pinned_in_public_while_its_new_holder_has_nothing() {
+    let cluster = TestCluster::start(3).await;
+    let cid = add(&cluster, &[1, 2], &["--private", "--replication=1", "--allocations=peer2"]).await;
+    cluster.settle().await;
+    cluster.peer(2).service(ServiceKind::Connector).unwrap().stop().await;
+    cluster.ctl_prints(0, &["pin", "move", "--no-status", "--to=peer1", &cid]).await;
+    let assert_refused = async |peer: usize| {
+        let refusal = cluster.rest(peer).post(&format!("/pins/{}", piece_cid(1))).await;
+        assert!(refusal.status >= 400 && refusal.text().contains("--public"), "{peer}: {}", refusal.text());
+    };
+
+    assert_refused(0).await;
+    cluster.ctl_prints(1, &["pin", "rm", "--no-status", &cid]).await;
+    cluster.settle().await;
+    assert_refused(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pin_that_has_waited_at_a_stalled_peer_inherits_from_the_first_private_content() {
     let cluster = TestCluster::start(3).await;
     let leader = cluster.leader(&[0, 1, 2]).await;
@@ -193,6 +213,39 @@ async fn a_pin_that_has_waited_at_a_stalled_peer_inherits_from_the_first_private
     let (_, pinned) = tokio::join!(adding, pinning);
 
     assert_eq!(pinned.json()["private"], true, "{}", pinned.text());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_that_ends_at_a_stalled_peer_inherits_from_the_first_private_content() {
+    let cluster = TestCluster::start(3).await;
+    let leader = cluster.leader(&[0, 1, 2]).await;
+    let stalled = cluster.peer((leader + 1) % 3);
+    let holder = format!("--allocations=peer{leader}");
+    let add = [&["add", "-Q", "--replication=1", "--name=tax", &holder, "-"], &stored::PIECE_ARGUMENTS[..]].concat();
+    let mut upload = crate::daemon::ctl(&stalled.folder, &add, &[]);
+    let mut upload = upload.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut input = upload.stdin.take().unwrap();
+    input.write_all(&stored::file(&[1, 2])).await.unwrap();
+
+    // Without the pauses the test passes too, but the steps may not overlap so as to show a fault.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let consensus = stalled.service(ServiceKind::Consensus).unwrap();
+    consensus.signal(Signal::STOP).unwrap();
+    let (entry, file) = (cluster.rest(leader), stored::file(&[3]));
+    let options = format!("user-allocations={}&replication=1&private=true&name=tax", cluster.peer(leader).peer_id);
+    let ending = async {
+        eventually("the private pin", || async { !entry.allocations().await.is_empty() }).await;
+        drop(input);
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        consensus.signal(Signal::CONT).unwrap();
+        upload.wait_with_output().await.unwrap()
+    };
+    let (_, uploaded) = tokio::join!(entry.add(&options, "file", &file), ending);
+
+    assert!(uploaded.status.success(), "{uploaded:?}");
+    let cid = String::from_utf8(uploaded.stdout).unwrap();
+    let pin = entry.get(&format!("/allocations/{}", cid.trim())).await;
+    assert_eq!(pin.json()["private"], true, "{}", pin.text());
 }
 
 #[tokio::test(flavor = "multi_thread")]

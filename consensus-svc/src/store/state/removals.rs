@@ -109,6 +109,7 @@ impl Rows {
         if let Some(private) = earlier.iter().find_map(privacy::stored_in_private) {
             for pin in purges.iter_mut().filter_map(|purge| purge.pin.as_mut()).filter(|pin| !pin.stored) {
                 pin.allocations.clone_from(&private.allocations);
+                pin.leaving.clone_from(&private.leaving);
                 pin.stored = true;
             }
         }
