@@ -31,7 +31,7 @@ impl Cluster {
 
     /// Whether all members know private content. Until then there is none, and the leader may refuse fields about it.
     pub fn knows_privacy(&self) -> bool {
-        self.view().peerset.peers.iter().all(|peer| minor(&peer.wire_version) >= PRIVACY_VERSION)
+        all_know_privacy(self.view().peerset.peers.iter().map(|peer| peer.wire_version.as_str()))
     }
 
     /// Whether the cluster has had private content. This peer may have missed the first one, so it catches up before it says
@@ -62,5 +62,23 @@ impl Cluster {
         let first_view = async { peerset.watch(WatchCall {}).await?.into_inner().message().await };
         let view = call("read the peerset", READ_DEADLINE, first_view.map_ok(tonic::Response::new)).await?;
         Ok(view.is_none_or(|view| view.has_had_private))
+    }
+}
+
+/// A founder that has never started has no version. The leader does not wait for it either.
+fn all_know_privacy<'a>(mut wire_versions: impl Iterator<Item = &'a str>) -> bool {
+    wire_versions.all(|version| version.is_empty() || minor(version) >= PRIVACY_VERSION)
+}
+
+#[cfg(test)]
+mod tests {
+    use pinfold_proto::WIRE_VERSION;
+
+    use super::*;
+
+    #[test]
+    fn only_a_member_with_an_older_release_rules_out_private_content() {
+        assert!(all_know_privacy([WIRE_VERSION, ""].into_iter()));
+        assert!(!all_know_privacy([WIRE_VERSION, "1.6"].into_iter()));
     }
 }
