@@ -22,9 +22,10 @@ use pinfold_proto::consensus::removals_call::Selection;
 use pinfold_proto::consensus::{Consistency, RemovalsCall, UnpinnedCall};
 use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::monitor::VerdictsCall;
-use pinfold_proto::types::{DefaultPrivacy, Name, Pin, PublishName, Removal, Requester, Reservation};
+use pinfold_proto::types::{DefaultPrivacy, Name, Pin, PublishName, Requester, Reservation};
 
 use super::Operations;
+use super::silence::Silence;
 use crate::auth::User;
 use crate::cluster::READ_DEADLINE;
 use crate::cluster::fanout::keepers;
@@ -33,8 +34,6 @@ use crate::index::{NameMatch, Query};
 
 /// Time for which requests share one search for private pins on silent peers.
 const OUTAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
-/// A peer may have stopped working this much earlier than the monitor has noticed, by the leader's clock.
-const SILENCE_MARGIN: Duration = Duration::from_secs(30);
 /// Limits of the search for private uploads and removals on silent peers.
 const MAX_PAGES: usize = 100;
 const LIST_DEADLINE: Duration = Duration::from_secs(20);
@@ -319,20 +318,9 @@ impl Operations {
     /// Assumes so if there are too many removals to tell.
     async fn has_private_removal_only_on(&self, silent: &[Vec<u8>]) -> Result<bool> {
         let mut pins = self.cluster.pins();
-        let silent_since = self.silent_since(silent).await;
-        let is_only_there = |removal: &Removal| {
-            let Some(Pin { allocations: holders, leaving, .. }) = &removal.pin else { return false };
-            // The new holders of a pin that was moving may have nothing.
-            if leaving.iter().any(|peer| silent.contains(peer)) {
-                return true;
-            }
-            let silent_holders = holders.iter().filter(|peer| silent.contains(peer)).count();
-            // The holders that answer have carried out the purge, so they know nothing.
-            if removal.purged && removal.time.is_none_or(|time| time.seconds >= silent_since) {
-                return holders.is_empty() || silent_holders > 0;
-            }
-            !holders.is_empty() && silent_holders == holders.len()
-        };
+        let asked = call("ask the monitor", READ_DEADLINE, self.cluster.monitor().verdicts(VerdictsCall {})).await;
+        let verdicts = asked.map(|reply| reply.verdicts).unwrap_or_default();
+        let silence = Silence::of(silent, &verdicts, Timestamp::now().seconds);
         let mut before = 0;
         for _ in 0..MAX_PAGES {
             let request = RemovalsCall {
@@ -341,7 +329,7 @@ impl Operations {
                 ..RemovalsCall::default()
             };
             let mut page = call("list the removed pins", LIST_DEADLINE, pins.removals(request)).await?;
-            page.removals.retain(is_only_there);
+            page.removals.retain(|removal| silence.may_hide(removal));
             cover_versions(&self.cluster, &mut page.removals).await?;
             if page.removals.iter().any(|removal| privacy::stored_in_private(removal).is_some()) {
                 return Ok(true);
@@ -352,16 +340,6 @@ impl Operations {
             }
         }
         Ok(true)
-    }
-
-    /// A Unix time at which all these peers still worked, or 0 if the monitor knows none.
-    async fn silent_since(&self, silent: &[Vec<u8>]) -> i64 {
-        let asked = call("ask the monitor", READ_DEADLINE, self.cluster.monitor().verdicts(VerdictsCall {})).await;
-        let Ok(reply) = asked else { return 0 };
-        let verdicts = reply.verdicts.iter().filter(|verdict| silent.contains(&verdict.peer_id));
-        let longest_ms = verdicts.map(|verdict| verdict.ping_age_ms.saturating_add(verdict.ipfs_down_for_ms)).max();
-        let seconds = longest_ms.unwrap_or(u64::MAX) / 1000 + SILENCE_MARGIN.as_secs();
-        Timestamp::now().seconds.saturating_sub_unsigned(seconds).max(0)
     }
 
     /// Whether the user has a private request with this name, or with no name and this file name.

@@ -35,6 +35,7 @@ mod reading;
 mod removals;
 mod restore;
 mod search;
+mod silence;
 mod single_blocks;
 mod site_check;
 mod status;
