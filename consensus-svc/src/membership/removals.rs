@@ -10,6 +10,7 @@ use pinfold_common::idle::doze;
 use pinfold_common::ids::{optional_cid, peer_from_bytes};
 use pinfold_common::machine::terminal::shell_word;
 use pinfold_common::model::phrases;
+use pinfold_common::model::requests::is_direct;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Code, Error, Result};
 use pinfold_proto::types;
@@ -20,7 +21,7 @@ use super::departure::{Condition, POLL_INTERVAL, remove_if_quorum_remains};
 use super::pinned_everywhere::EverywhereCheck;
 use super::supervise::add_second_voter;
 use crate::cluster::{Cluster, Leader, holdings, unreadable};
-use crate::pinset::PeerTable;
+use crate::pinset::{PeerTable, RESTORED};
 
 /// Maximum time for which a removal waits for the connector of a peer that runs.
 const CONNECTOR_PATIENCE: Duration = Duration::from_secs(20);
@@ -130,11 +131,13 @@ impl Removal {
         if row.witness {
             return Ok(());
         }
+        let was_restored = cluster.state.facts().settings.contains_key(RESTORED);
         let held = match holdings::unapproved(cluster, peers, row.peer_id()).await {
             Ok(held) => held,
             // 0.5.0 does not know the call.
             Err(error) if error.code == Code::Incompatible => return Ok(()),
-            // A peer that is down can be removed, but its connector may only be restarting.
+            // A peer that is down can be removed. After a restore, its connector has the time for a restart.
+            Err(_) if !was_restored => return Ok(()),
             Err(error) => {
                 let is_recent = self.silent_since.get_or_insert_with(Instant::now).elapsed() < CONNECTOR_PATIENCE;
                 let last_contact = cluster.raft.contacts().all().get(&row.node_id).map(|at| at.elapsed());
@@ -152,7 +155,10 @@ impl Removal {
                 phrases::count(held.count, "unpin")
             )));
         }
-        if let Some(cid) = optional_cid(&held.weakened)? {
+        let Some(cid) = optional_cid(&held.weakened)? else { return Ok(()) };
+        // A peer that has lost its tracker reports expiring pins too, but only a restore brings back an expiry.
+        let pins = cluster.state.get_many(&[cid.into()]).await.map_err(unreadable)?;
+        if was_restored || pins.values().any(|pin| is_direct(pin.max_depth)) {
             return Err(Error::unavailable(format!(
                 "a restore may have left only a direct or expiring pin of {cid}, which this peer keeps whole; keep it with `ctl pin \
                  add --mode recursive --expire-in never {cid}`, or go on with --force"

@@ -186,6 +186,7 @@ pub fn new_cluster(config: &Config, applied: LogId, lineage: u64) -> InitialStat
     let membership = Membership { log_id: Some(log_id), membership: membership.into() };
     let mut settings = versions::settings_of_new_state();
     crate::membership::invitations::end_earlier(&mut settings, node_id);
+    settings.insert(crate::pinset::RESTORED.to_owned(), "true".to_owned());
     if config.stores_in_kubo {
         let mark = privacy::kubo_mark(own.peer_id(), true);
         settings.insert(mark.key, mark.value);

@@ -70,6 +70,7 @@ async fn recover(
     let applied = LogId { term: last.term.max(1), node: 0, index: last.index.max(1) };
     let mut initial = new_cluster(config, applied, facts.lineage + 1);
     initial.settings = facts.settings.clone();
+    initial.settings.insert(crate::pinset::RESTORED.to_owned(), "true".to_owned());
     import::keep_mark_of_privacy(&mut initial, has_had_private);
     SecretChange::forget(&mut initial.settings);
     invitations::end_earlier(&mut initial.settings, initial.own.node_id);

@@ -35,6 +35,9 @@ use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::storage::command::Command as Kind;
 use pinfold_proto::{storage, types};
 
+/// The setting that says that the pinset was imported, restored or recovered, and may have lost requests.
+pub const RESTORED: &str = "restored";
+
 /// An error that stops the process. The command must not be skipped, because the state of this peer would then differ
 /// from that of the other peers forever.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -244,21 +244,22 @@ impl Tracker {
     }
 
     /// Returns a pin of this peer that may have lost a request, and that is direct or expires. A copy on another peer would then
-    /// lack blocks, or end without an approval.
+    /// lack blocks, or end without an approval. Direct pins come first.
     pub async fn find_weakened(&self) -> Result<Option<CidBytes>> {
         const PAGE: usize = 256;
 
+        let mut expiring = None;
         let mut after = CidBytes::default();
         loop {
             let page = self.store.adopted(&after, PAGE).await?;
-            let Some(last) = page.last() else { return Ok(None) };
+            let Some(last) = page.last() else { return Ok(expiring) };
             after.clone_from(&last.cid);
             for item in page.into_iter().filter(|item| item.assignment == Assignment::Local) {
                 let cid = cid_from_bytes(&item.cid)?;
-                if item.expires() || (item.has_direct_pin() && self.node.pin_state(&cid).await?.is(PinMode::Recursive))
-                {
+                if item.has_direct_pin() && self.node.pin_state(&cid).await?.is(PinMode::Recursive) {
                     return Ok(Some(item.cid));
                 }
+                expiring = expiring.or_else(|| item.expires().then_some(item.cid));
             }
         }
     }

@@ -227,6 +227,22 @@ async fn the_removal_of_a_peer_waits_while_only_it_knows_that_a_restore_has_weak
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_removal_of_a_peer_that_has_lost_its_tracker_does_not_wait_for_an_expiring_pin() {
+    let cluster = start(2).await;
+    let (cid, _) = add_file(&cluster, &["--replication=-1", "--expire-in=1h"]).await;
+    cluster.settle().await;
+    let connector = cluster.peer(1).service(ServiceKind::Connector).unwrap();
+    connector.stop().await;
+    std::fs::remove_dir_all(cluster.peer(1).folder.join("tracker")).unwrap();
+    connector.resume().await;
+    crate::pinning::settled(&cluster, 0, &cid, 2).await;
+
+    let mut removal = Removal::of_second_peer(&cluster.peer(0).folder);
+
+    tokio::time::timeout(TIMEOUT, removal.wait_for("| removed")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_held_private_copy_counts_as_unlisted_if_the_restored_pin_is_on_another_peer() {
     let cluster = start(2).await;
     let first = &cluster.peer(0).folder;
