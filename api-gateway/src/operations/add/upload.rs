@@ -407,7 +407,7 @@ impl Upload {
 
     /// `last` is one of the roots.
     async fn privacy_of(&self, roots: &[Cid], last: Cid) -> Result<HashMap<Cid, Privacy>> {
-        secrecy::catch_up(&self.context, &self.params).await?;
+        secrecy::catch_up(&self.context, &self.params, self.no_pin).await?;
         let labelled = |root: &Cid| (*root, self.file_name(root));
         let decided = secrecy::of_roots(&self.context, &self.params, roots.iter().map(labelled).collect()).await?;
         let mut privacy: HashMap<Cid, Privacy> = roots.iter().copied().zip(decided).collect();
