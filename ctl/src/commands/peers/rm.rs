@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use pinfold_common::{Code, PeerId};
-use pinfold_proto::api::{RemovePeerRequest, SummaryRequest};
+use pinfold_proto::api::{HeldRequest, RemovePeerRequest, SummaryRequest};
 use pinfold_proto::types::departure::Phase;
 
 use crate::cli::Encoding;
@@ -37,7 +37,7 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
         only_wait: false,
     };
     let label = Members::for_results(client).await.label(peer);
-    warn_of_content_left_behind(client, peer).await;
+    tokio::join!(warn_of_content_left_behind(client, peer), warn_if_silent(client, peer));
     let mut shown = None;
     let mut last_reply = Instant::now();
     let mut last_error = String::new();
@@ -69,6 +69,26 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
             }
             Phase::Unspecified | Phase::Draining | Phase::Reallocating | Phase::Drained => shown = Some(departure),
         }
+    }
+}
+
+/// The removal of a silent peer does not wait for its unpins that need approval.
+async fn warn_if_silent(client: &Client, peer: &PeerId) {
+    let asking = async {
+        let request = HeldRequest { peer: peer.to_bytes(), only_count: true };
+        client.pins().held(request).await?.into_inner().message().await
+    };
+    let is_silent = match tokio::time::timeout(VERDICT_TIMEOUT, asking).await {
+        Ok(Ok(reply)) => reply.is_some_and(|reply| !reply.error.is_empty()),
+        // The removal itself reports a wrong peer, or a lack of permission.
+        Ok(Err(_)) => false,
+        Err(_) => true,
+    };
+    if is_silent {
+        output::note(format_args!(
+            "warning: the peer does not say whether it has content that waits for approval, such as pins that a restore \
+             has lost. Such content is not copied, so keep the disks of this peer if you still have them."
+        ));
     }
 }
 

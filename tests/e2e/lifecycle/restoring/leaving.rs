@@ -88,6 +88,17 @@ async fn the_removal_of_a_peer_waits_for_its_restarting_connector_to_report_held
     removal.wait_for("approve the rest").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_removal_of_a_peer_warns_if_its_connector_cannot_report_held_unpins() {
+    let cluster = start(2).await;
+    cluster.peer(1).service(ServiceKind::Connector).unwrap().stop().await;
+
+    let mut removal = Removal::of_second_peer(&cluster.peer(0).folder);
+
+    removal.wait_for("warning: the peer does not say whether it has content that waits for approval").await;
+    removal.wait_for("| removed").await;
+}
+
 /// A running `ctl peers rm`.
 struct Removal {
     lines: Lines<BufReader<ChildStderr>>,
