@@ -21,6 +21,8 @@ use crate::pinset::PeerTable;
 /// Deadline for a connector's answer about one page of pins. The connector may have to ask its IPFS node about each
 /// pin.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+/// The speed at which a connector on a slow machine searches its tracker.
+const MIN_ROWS_PER_SECOND: u64 = 10_000;
 
 /// What a peer must know before it confirms a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +52,9 @@ pub fn client(cluster: &Cluster, peers: &PeerTable, peer: &PeerBytes) -> Result<
 pub async fn unapproved(cluster: &Cluster, peers: &PeerTable, peer: &PeerBytes) -> Result<UnapprovedReply> {
     let mut client = client(cluster, peers, peer)?;
     let request = UnapprovedCall { min_index: cluster.state.applied_index() };
-    call("count the held unpins", ANSWER_DEADLINE, client.unapproved(request)).await
+    // The connector may have to read the row of each pin.
+    let deadline = ANSWER_DEADLINE + Duration::from_secs(cluster.state.pin_count() / MIN_ROWS_PER_SECOND);
+    call("count the held unpins", deadline, client.unapproved(request)).await
 }
 
 /// Returns the pins whose content the cluster has never had, and of which no member has a part. If a member does not
