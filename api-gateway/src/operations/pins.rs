@@ -56,6 +56,10 @@ impl Operations {
         for request in &mut requests {
             request.requester = user.acting_for(request.requester.as_ref())?;
         }
+        // One question for the whole batch spares its items the leader's refusal for an outdated assumption.
+        if requests.iter().any(states_no_privacy) {
+            self.cluster.confirm_had_private().await?;
+        }
         let requests = stream::iter(requests).map(|request| self.inherit_privacy_of_item(request));
         let requests: Vec<types::PinRequest> = requests.buffered(PARALLEL_LOOK_UPS).try_collect().await?;
         let cids: Vec<Vec<u8>> = requests.iter().map(|request| request.cid.clone()).collect();
@@ -73,8 +77,7 @@ impl Operations {
         let user = item.requester.as_ref().map_or("", |requester| &requester.user);
         item.private_by_default = self.default_privacy(user).is_private();
         if !self.has_had_private().await? {
-            let is_unstated = item.options.as_ref().is_none_or(|options| options.private.is_none());
-            item.assumes_no_private = is_unstated && self.cluster.knows_privacy();
+            item.assumes_no_private = states_no_privacy(&item) && self.cluster.knows_privacy();
         } else if let Ok(request) = PinRequest::try_from(item.clone()) {
             return Ok(self.inherit_privacy(request, true).await?.into());
         }
@@ -176,6 +179,10 @@ impl Operations {
             }
         }
     }
+}
+
+fn states_no_privacy(request: &types::PinRequest) -> bool {
+    request.options.as_ref().is_none_or(|options| options.private.is_none())
 }
 
 fn shown_result(viewer: &Viewer, result: pin_result::Result) -> pin_result::Result {

@@ -1,6 +1,7 @@
 //! Private content. `network::private_content` asks for it as other IPFS nodes do.
 
 mod downloads;
+mod first;
 mod requests;
 
 use cid::Cid;
