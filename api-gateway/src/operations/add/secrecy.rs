@@ -44,18 +44,11 @@ pub(super) async fn may_be_private(context: &AddContext, params: &AddParams) -> 
 }
 
 /// Makes sure that this peer has not missed the first private content of the cluster, if the upload may inherit from it.
-/// An upload without a pin only tries that, because it can end without a leader.
-pub(super) async fn catch_up(context: &AddContext, params: &AddParams, no_pin: bool) -> Result<()> {
-    const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
-
-    let Some(operations) = context.operations.as_ref().filter(|_| params.pin.privacy.is_none()) else { return Ok(()) };
-    let confirming = operations.cluster.confirm_had_private();
-    if no_pin {
-        let _ = tokio::time::timeout(PATIENCE, confirming).await;
-    } else {
-        confirming.await?;
+pub(super) async fn catch_up(context: &AddContext, params: &AddParams) -> Result<()> {
+    match &context.operations {
+        Some(operations) if params.pin.privacy.is_none() => operations.cluster.confirm_had_private().await.map(drop),
+        Some(_) | None => Ok(()),
     }
-    Ok(())
 }
 
 /// Returns the privacy of each root. Each comes with its file name.

@@ -2,7 +2,7 @@
 //! the client, and pins the roots at the end.
 
 use std::collections::{HashMap, HashSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pinfold_common::model::names::{holding_name, payer};
 use pinfold_common::model::pin::Privacy;
@@ -34,6 +34,8 @@ use super::{AddContext, AddParams, CarStats, Done, Event, Format};
 
 /// Timeout for a client that accepts no events.
 const OUTPUT_DEADLINE: Duration = Duration::from_secs(300);
+/// An upload that takes longer asks at its end again whether the cluster has had private content.
+const SHORT_UPLOAD: Duration = Duration::from_millis(500);
 
 /// Maximum number of top-level entries whose names go into their pins, and maximum length of such a name.
 const MAX_NAMES: usize = 1000;
@@ -77,6 +79,7 @@ pub(super) struct Upload {
     no_pin: bool,
     /// Whether the destinations were told that the upload may be private.
     began_private: bool,
+    began_at: Instant,
     /// The key under which the destinations keep the upload. Empty if they do not.
     key: Vec<u8>,
 
@@ -105,6 +108,7 @@ impl Upload {
             open: None,
             no_pin: params.no_pin,
             began_private: false,
+            began_at: Instant::now(),
             key: Vec::new(),
 
             size: Size::default(),
@@ -222,7 +226,8 @@ impl Upload {
 
     /// Chooses the destinations, and connects to them.
     pub async fn open(&mut self) -> Result<Opened> {
-        let (placement, earlier) = place(&self.context, &self.params).await?;
+        let (context, params) = (&self.context, &self.params);
+        let ((placement, earlier), ()) = tokio::try_join!(place(context, params), secrecy::catch_up(context, params))?;
         let payer = payer(self.owner().map_or("", |owner| &owner.user));
         // Blocks without a pin are charged and protected only if they are sent, so none may be skipped.
         let sends_everything = self.no_pin && self.context.has_quota(payer);
@@ -407,7 +412,10 @@ impl Upload {
 
     /// `last` is one of the roots.
     async fn privacy_of(&self, roots: &[Cid], last: Cid) -> Result<HashMap<Cid, Privacy>> {
-        secrecy::catch_up(&self.context, &self.params, self.no_pin).await?;
+        // An upload without a pin needs a leader only at its beginning.
+        if !self.no_pin && self.began_at.elapsed() > SHORT_UPLOAD {
+            secrecy::catch_up(&self.context, &self.params).await?;
+        }
         let labelled = |root: &Cid| (*root, self.file_name(root));
         let decided = secrecy::of_roots(&self.context, &self.params, roots.iter().map(labelled).collect()).await?;
         let mut privacy: HashMap<Cid, Privacy> = roots.iter().copied().zip(decided).collect();
