@@ -276,3 +276,31 @@ impl Target {
         }
     }
 }
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
+    use super::*;
+    use crate::security::identity::Identity;
+    use crate::security::tls::ClusterSecret;
+
+    #[tokio::test]
+    async fn an_outage_ends_connections_to_consensus_but_not_those_that_carry_content() {
+        let (secret, identity) = (ClusterSecret::generate(), Identity::generate());
+        let channels = Channels::new(Tls::new(&secret, &identity, ServiceKind::Gateway).unwrap());
+
+        for (service, expected) in [(ServiceKind::Consensus, Some(line::timeout())), (ServiceKind::Connector, None)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let target = channels.target(service, &identity.peer_id, &listener.local_addr().unwrap().to_string());
+            let acceptor = TlsAcceptor::from(Tls::new(&secret, &identity, service).unwrap().server());
+            let accepting = async { acceptor.accept(listener.accept().await.unwrap().0).await.unwrap() };
+            let (connected, _accepted) = tokio::join!(target.connect(&channels.tls), accepting);
+
+            let timeout = socket2::SockRef::from(connected.unwrap().get_ref().0).tcp_user_timeout().unwrap();
+
+            assert_eq!(timeout, expected, "{service}");
+        }
+    }
+}
