@@ -1,4 +1,4 @@
-//! Imports files of one gigabyte and measures the memory of the process. This test has its own executable, so that
+//! Imports files of very many chunks and measures the memory of the process. This test has its own executable, so that
 //! other tests do not affect the measurement.
 
 #[path = "../src/operations/add/tests/content.rs"]
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use api_gateway::add::{AddContext, AddParams, Allocation, Input, Pinned, Shape, Target, add};
 use bytes::Bytes;
 use futures::stream;
-use ipfs_unixfs::Attributes;
+use ipfs_unixfs::{Attributes, Chunker};
 use pinfold_common::model::pin::{PinOptions, PinRequest};
 use pinfold_common::{Cid, Error, PeerId, Result};
 use pinfold_proto::connector::{PinnedCall, PutBlocks, PutBlocksReply};
@@ -94,6 +94,24 @@ async fn a_gigabyte_is_imported_in_constant_memory_with_the_cid_of_kubo() {
         let growth = memory("VmHWM:").saturating_sub(before);
         assert!(growth < MAX_GROWTH_BYTES, "memory grew by {growth} bytes");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow; run it with make chaos"]
+async fn chunks_of_one_byte_are_imported_in_constant_memory() {
+    let before = memory("VmRSS:");
+    let begin = Input::File { path: "x".into(), attributes: Attributes::default() };
+    let data = Input::Data(Bytes::from(Content::new(1).take(PIECE_BYTES as usize / 2)));
+    let input = stream::iter([begin, data, Input::EndOfFile].map(Ok));
+    let shape = Shape { chunker: Chunker::Size { bytes: 1 }, ..Shape::default() };
+    let params = AddParams { shape, no_pin: true, ..AddParams::default() };
+    let context = AddContext::with_target(Arc::new(DiscardingTarget), PeerId::random());
+    let (output, _events) = mpsc::channel(16);
+
+    add(&context, params, input, output).await.unwrap();
+
+    let growth = memory("VmHWM:").saturating_sub(before);
+    assert!(growth < MAX_GROWTH_BYTES, "memory grew by {growth} bytes");
 }
 
 /// Reads a value of /proc/self/status, in bytes.
