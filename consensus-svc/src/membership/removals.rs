@@ -13,7 +13,9 @@ use pinfold_common::model::phrases;
 use pinfold_common::model::requests::is_direct;
 use pinfold_common::shutdown::Shutdown;
 use pinfold_common::{Code, Error, Result};
+use pinfold_proto::connector::UnapprovedReply;
 use pinfold_proto::types;
+use pinfold_proto::types::peer::State;
 
 use super::Membership;
 use super::checks::{check_no_only_copy, is_only_voter};
@@ -23,7 +25,7 @@ use super::supervise::add_second_voter;
 use crate::cluster::{Cluster, Leader, holdings, unreadable};
 use crate::pinset::{PeerTable, RESTORED};
 
-/// Maximum time for which a removal waits for the connector of a peer that runs.
+/// Maximum time for which a removal waits for the connector of a peer that is not away.
 const CONNECTOR_PATIENCE: Duration = Duration::from_secs(20);
 
 /// Carries out removals while this peer leads, one at a time, until `shutdown`.
@@ -68,6 +70,8 @@ struct Removal {
     waits_for: Option<String>,
     /// Since when the connector of the peer has not said what it holds.
     silent_since: Option<Instant>,
+    /// Whether its last answer has delayed the removal.
+    was_holding: bool,
 }
 
 impl Removals {
@@ -131,39 +135,52 @@ impl Removal {
         if row.witness {
             return Ok(());
         }
-        let was_restored = cluster.state.facts().settings.contains_key(RESTORED);
         let held = match holdings::unapproved(cluster, peers, row.peer_id()).await {
             Ok(held) => held,
             // 0.5.0 does not know the call.
             Err(error) if error.code == Code::Incompatible => return Ok(()),
-            // A peer that is down can be removed. After a restore, its connector has the time for a restart.
-            Err(_) if !was_restored => return Ok(()),
-            Err(error) => {
-                let is_recent = self.silent_since.get_or_insert_with(Instant::now).elapsed() < CONNECTOR_PATIENCE;
-                let last_contact = cluster.raft.contacts().all().get(&row.node_id).map(|at| at.elapsed());
-                let runs = row.node_id == cluster.node_id
-                    || last_contact.is_some_and(|age| age < cluster.config.repin.contact_fresh);
-                return if is_recent && runs { Err(error) } else { Ok(()) };
-            }
+            Err(error) => return self.check_silent(cluster, row, error),
         };
         self.silent_since = None;
 
-        if held.count > 0 {
-            return Err(Error::unavailable(format!(
-                "the peer keeps the content of {} for approval; `ctl approve` lists it, so pin what you want to keep, and \
-                 approve the rest",
-                phrases::count(held.count, "unpin")
-            )));
-        }
-        let Some(cid) = optional_cid(&held.weakened)? else { return Ok(()) };
-        // A peer that has lost its tracker reports expiring pins too, but only a restore brings back an expiry.
-        let pins = cluster.state.get_many(&[cid.into()]).await.map_err(unreadable)?;
-        if was_restored || pins.values().any(|pin| is_direct(pin.max_depth)) {
-            return Err(Error::unavailable(format!(
-                "a restore may have left only a direct or expiring pin of {cid}, which this peer keeps whole; keep it with `ctl pin \
-                 add --mode recursive --expire-in never {cid}`, or go on with --force"
-            )));
-        }
-        Ok(())
+        let checked = check_answer(cluster, &held).await;
+        self.was_holding = checked.is_err();
+        checked
     }
+
+    /// A peer that is down can be removed, unless it is known to keep content. After a restore, it has the time for a restart.
+    fn check_silent(&mut self, cluster: &Cluster, row: &types::Peer, error: Error) -> Result<()> {
+        if self.was_holding {
+            return Err(Error::unavailable(
+                "the peer has stopped answering while it kept content that may be on no other peer; start it again, or go \
+                 on with --force",
+            ));
+        }
+        let is_recent = self.silent_since.get_or_insert_with(Instant::now).elapsed() < CONNECTOR_PATIENCE;
+        if is_recent && was_restored(cluster) && row.state() != State::Away { Err(error) } else { Ok(()) }
+    }
+}
+
+fn was_restored(cluster: &Cluster) -> bool {
+    cluster.state.facts().settings.contains_key(RESTORED)
+}
+
+async fn check_answer(cluster: &Cluster, held: &UnapprovedReply) -> Result<()> {
+    if held.count > 0 {
+        return Err(Error::unavailable(format!(
+            "the peer keeps the content of {} for approval; `ctl approve` lists it, so pin what you want to keep, and \
+                 approve the rest",
+            phrases::count(held.count, "unpin")
+        )));
+    }
+    let Some(cid) = optional_cid(&held.weakened)? else { return Ok(()) };
+    // A peer that has lost its tracker reports expiring pins too, but only a restore brings back an expiry.
+    let pins = cluster.state.get_many(&[cid.into()]).await.map_err(unreadable)?;
+    if was_restored(cluster) || pins.values().any(|pin| is_direct(pin.max_depth)) {
+        return Err(Error::unavailable(format!(
+            "a restore may have left only a direct or expiring pin of {cid}, which this peer keeps whole; keep it with `ctl pin \
+                 add --mode recursive --expire-in never {cid}`, or go on with --force"
+        )));
+    }
+    Ok(())
 }

@@ -37,11 +37,14 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
         only_wait: false,
     };
     let label = Members::for_results(client).await.label(peer);
-    tokio::join!(warn_of_content_left_behind(client, peer), warn_if_silent(client, peer));
+    let ((), mut has_warned) = tokio::join!(warn_of_content_left_behind(client, peer), warn_if_silent(client, peer));
     let mut shown = None;
     let mut last_reply = Instant::now();
     let mut last_error = String::new();
     loop {
+        if request.only_wait && !has_warned {
+            has_warned = warn_if_silent(client, peer).await;
+        }
         let departure = match client.cluster().remove_peer(request.clone()).await {
             Ok(reply) => reply.into_inner().departure.unwrap_or_default(),
             Err(status) => match Failure::from(status) {
@@ -72,8 +75,8 @@ pub async fn run(client: &Client, encoding: Encoding, peer: &PeerId, mode: Mode)
     }
 }
 
-/// The removal of a silent peer does not wait for its unpins that need approval.
-async fn warn_if_silent(client: &Client, peer: &PeerId) {
+/// The removal of a silent peer does not wait for its unpins that need approval. Returns whether it is silent.
+async fn warn_if_silent(client: &Client, peer: &PeerId) -> bool {
     let asking = async {
         let request = HeldRequest { peer: peer.to_bytes(), only_count: true };
         client.pins().held(request).await?.into_inner().message().await
@@ -90,6 +93,7 @@ async fn warn_if_silent(client: &Client, peer: &PeerId) {
              has lost. Such content is not copied, so keep the disks of this peer if you still have them."
         ));
     }
+    is_silent
 }
 
 /// Only pins move to other peers. The removal does not depend on this check, because the peer may be gone already.

@@ -89,6 +89,22 @@ async fn the_removal_of_a_peer_waits_for_its_restarting_connector_to_report_held
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_removal_of_a_peer_goes_on_waiting_when_a_connector_with_held_unpins_stops() {
+    let cluster = start(2).await;
+    let first = &cluster.peer(0).folder;
+    let backup = save_pinset(&cluster).await;
+    let (lost, _) = add_file(&cluster, &["--replication=1", "--allocations=peer1"]).await;
+    restore_and_rejoin(&cluster, &backup).await;
+    wait_for_text(first, &["approve"], &lost).await;
+    let mut removal = Removal::of_second_peer(first);
+    removal.wait_for("approve the rest").await;
+
+    cluster.peer(1).service(ServiceKind::Connector).unwrap().stop().await;
+
+    removal.wait_for("start it again, or go on with --force").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_removal_of_a_peer_warns_if_its_connector_cannot_report_held_unpins() {
     let cluster = start(2).await;
     cluster.peer(1).service(ServiceKind::Connector).unwrap().stop().await;
