@@ -31,6 +31,7 @@
 //! 3. Progress is kept in memory; the result and the next retry are stored in the table. Under a quota, `meter.rs`
 //!    reports the fetched bytes, and the leader stops a fetch that exceeds it.
 
+mod cache_notices;
 mod config;
 mod data_folder;
 mod disks;
@@ -227,7 +228,8 @@ async fn run_with(
         node: node.clone(),
         consensus: consensus.clone(),
     });
-    let privacy = privacy::PrivacyFollower::new(tracker.clone(), holds.clone(), &config.folder);
+    let notices = cache_notices::CacheNotices::new(channels.clone());
+    let privacy = privacy::PrivacyFollower::new(tracker.clone(), holds.clone(), notices, &config.folder);
     let privacy_names = names.clone();
     let privacy_interval = config.tracker.check_interval;
     let ipns = is_public.then(|| {
