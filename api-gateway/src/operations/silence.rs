@@ -14,12 +14,15 @@ impl<'a> Silence<'a> {
     pub fn of(silent: &'a [Vec<u8>], verdicts: &[Verdict], now_seconds: i64) -> Silence<'a> {
         let worked_at = |peer: &Vec<u8>| {
             let verdict = verdicts.iter().find(|verdict| verdict.peer_id == *peer)?;
-            // The monitor does not know for how long a single service has been down.
-            let has_failed_at_once = matches!(verdict.state(), State::Suspect | State::Away)
-                && !verdict.ipfs_down
-                && verdict.degraded.is_empty();
-            let seconds = verdict.ping_age_ms / 1000 + MARGIN_SECONDS;
-            has_failed_at_once.then(|| now_seconds.saturating_sub_unsigned(seconds).max(0))
+            let age_ms = if verdict.ipfs_down || !verdict.degraded.is_empty() {
+                verdict.working_age_ms?
+            } else if matches!(verdict.state(), State::Suspect | State::Away) {
+                verdict.ping_age_ms
+            } else {
+                // The monitor has not noticed what is wrong.
+                return None;
+            };
+            Some(now_seconds.saturating_sub_unsigned(age_ms / 1000 + MARGIN_SECONDS).max(0))
         };
         Silence(silent.iter().map(|peer| (peer, worked_at(peer).unwrap_or(0))).collect())
     }
@@ -88,7 +91,16 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_with_a_failed_service_may_have_missed_any_purge() {
+    fn a_peer_whose_services_have_stopped_one_by_one_has_missed_only_the_purges_since_all_worked() {
+        let degraded = vec!["ipfs-connector".to_owned()];
+        let stopped = Verdict { degraded, working_age_ms: Some(200_000), ..dead_for_100_seconds() };
+
+        assert!(may_hide(&stopped, &removal("ab", "", true, 220)));
+        assert!(!may_hide(&stopped, &removal("ab", "", true, 240)));
+    }
+
+    #[test]
+    fn a_peer_that_has_failed_at_an_unknown_time_may_have_missed_any_purge() {
         let dead = dead_for_100_seconds;
         for verdict in [
             Verdict { state: State::Healthy.into(), ping_age_ms: 0, ipfs_down_for_ms: 1, ..dead() },

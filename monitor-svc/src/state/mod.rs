@@ -64,11 +64,17 @@ struct LastPing {
     at: Instant,
     /// The times of the first and the last ping of the latest failure of the IPFS node or its connector.
     failure: Option<(Instant, Instant)>,
+    /// Since when all pings have said that everything works.
+    working_since: Option<Instant>,
+    /// The last ping at which that had lasted for [`LastPing::CATCH_UP`].
+    worked_at: Option<Instant>,
 }
 
 impl LastPing {
     /// A failure lasts until the node has worked for this time, so that a connector that crashes in a loop counts as down.
     const RECOVERY: Duration = Duration::from_secs(60);
+    /// The time that a peer gets to carry out what it has missed. A longer pause between its pings counts as an outage.
+    const CATCH_UP: Duration = Duration::from_secs(30);
 
     fn new(detail: PingDetail, at: Instant, before: Option<&LastPing>) -> LastPing {
         let has_recovered = |before: &&LastPing| {
@@ -80,7 +86,13 @@ impl LastPing {
         if detail.ipfs_down || detail.degraded.iter().any(|service| service == ServiceKind::Connector.name()) {
             failure = Some((failure.map_or(at, |(first, _)| first), at));
         }
-        LastPing { failure, detail: truncate_detail(detail), at }
+
+        let recent = before.filter(|before| at.saturating_duration_since(before.at) <= Self::CATCH_UP);
+        let is_working = !detail.ipfs_down && detail.degraded.is_empty();
+        let working_since = is_working.then(|| recent.and_then(|before| before.working_since).unwrap_or(at));
+        let has_caught_up = working_since.is_some_and(|since| at.saturating_duration_since(since) >= Self::CATCH_UP);
+        let worked_at = if has_caught_up { Some(at) } else { before.and_then(|before| before.worked_at) };
+        LastPing { failure, working_since, worked_at, detail: truncate_detail(detail), at }
     }
 
     /// Returns how long the IPFS node had been down when the last ping was sent. What has happened since then is

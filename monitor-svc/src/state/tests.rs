@@ -524,6 +524,23 @@ fn the_down_time_of_a_node_is_what_its_peer_reported_without_interruption() {
 }
 
 #[test]
+fn a_peer_has_worked_only_when_all_its_services_have_had_time_to_catch_up() {
+    let mut fixture = fixture(2);
+    let mut age_after = |working_pings: usize| {
+        for _ in 0..working_pings {
+            fixture.push(1, vec![metric(PING, 0)], Some(PingDetail::default()));
+            fixture.advance(10);
+        }
+        let stopping = PingDetail { degraded: vec!["ipfs-connector".to_owned()], ..PingDetail::default() };
+        fixture.push(1, vec![metric(PING, 0)], Some(stopping));
+        fixture.advance(10);
+        fixture.verdict(1).working_age_ms
+    };
+
+    assert_eq!([2, 4, 0, 2].map(&mut age_after), [None, Some(20_000), Some(30_000), Some(60_000)]);
+}
+
+#[test]
 fn a_connector_that_crashes_in_a_loop_counts_as_a_node_that_is_down() {
     let mut fixture = fixture(2);
     let crash_after = |seconds| {

@@ -36,6 +36,7 @@ impl MonitorState {
             let sent: Timestamp = last_ping.detail.wall_clock?.into();
             sent.checked_add(now.instant.saturating_duration_since(last_ping.at))
         });
+        let worked_at = last_ping.and_then(|last_ping| last_ping.worked_at);
         Some(wire::Verdict {
             peer_id: info.peer_id.to_bytes(),
             state: state.into(),
@@ -46,6 +47,7 @@ impl MonitorState {
             degraded: detail.degraded.clone(),
             ipfs_down: detail.ipfs_down,
             ipfs_down_for_ms: last_ping.map_or(0, |last_ping| millis(last_ping.ipfs_down_for())),
+            working_age_ms: worked_at.map(|at| millis(now.instant.saturating_duration_since(at))),
             suspect_for_ms: millis(verdict.suspect_for),
             wall_clock: clock.map(Into::into),
             alive: verdict.is_alive,
