@@ -36,6 +36,8 @@ use super::{AddContext, AddParams, CarStats, Done, Event, Format};
 const OUTPUT_DEADLINE: Duration = Duration::from_secs(300);
 /// An upload that takes longer asks at its end again whether the cluster has had private content.
 const SHORT_UPLOAD: Duration = Duration::from_millis(500);
+/// Maximum time for which an upload without a pin waits for that answer.
+const LEADER_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Maximum number of top-level entries whose names go into their pins, and maximum length of such a name.
 const MAX_NAMES: usize = 1000;
@@ -412,9 +414,14 @@ impl Upload {
 
     /// `last` is one of the roots.
     async fn privacy_of(&self, roots: &[Cid], last: Cid) -> Result<HashMap<Cid, Privacy>> {
-        // An upload without a pin needs a leader only at its beginning.
-        if !self.no_pin && self.began_at.elapsed() > SHORT_UPLOAD {
-            secrecy::catch_up(&self.context, &self.params).await?;
+        if self.began_at.elapsed() > SHORT_UPLOAD {
+            let catching_up = secrecy::catch_up(&self.context, &self.params);
+            if self.no_pin {
+                // It needs a leader only at its beginning. Without one, it counts as made before what it has missed.
+                let _ = tokio::time::timeout(LEADER_PATIENCE, catching_up).await;
+            } else {
+                catching_up.await?;
+            }
         }
         let labelled = |root: &Cid| (*root, self.file_name(root));
         let decided = secrecy::of_roots(&self.context, &self.params, roots.iter().map(labelled).collect()).await?;
