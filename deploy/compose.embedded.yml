@@ -1,5 +1,4 @@
 # One peer with an embedded IPFS node, for a cluster with one peer on each machine. See docs/guides/containers.md.
-version: "3.8"
 
 services:
   pinfold:

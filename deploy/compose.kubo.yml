@@ -1,6 +1,5 @@
 # Extends docker-compose.yml: each peer uses its own Kubo daemon instead of the embedded node.
 #   docker compose -f docker-compose.yml -f deploy/compose.kubo.yml up
-version: "3.8"
 
 x-kubo: &kubo
   image: ${KUBO_IMAGE:-ipfs/kubo:v0.42.0}

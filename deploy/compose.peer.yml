@@ -4,7 +4,6 @@
 #   echo ANNOUNCE=/ip4/10.0.0.1/tcp/9096 > .env
 #   echo PEERNAME=$(hostname) >> .env
 #   docker compose -f compose.peer.yml up -d
-version: "3.8"
 
 services:
   kubo:
