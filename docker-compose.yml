@@ -3,7 +3,11 @@
 #   docker compose -f docker-compose.yml -f deploy/compose.kubo.yml up
 # Only the API and the IPFS gateway of the first peer are published, and only on this machine: http://localhost:9094 and
 # http://localhost:8080
-version: "3.8"
+#
+# If a peer has lost its volume, let the new one take its place. For peer0:
+#   docker compose exec peer1-gateway ctl peers invite --replace peer0
+#   docker compose exec peer0-gateway ctl init --if-missing --join <invitation>
+#   docker compose restart peer0-consensus
 
 x-service: &service
   image: pinfold

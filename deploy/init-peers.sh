@@ -15,10 +15,10 @@ for peer in 0 1 2; do
     echo "peer $peer is already initialised"
     continue
   fi
-  # If the first peer has lost its volume, it must join the others instead of founding a second cluster.
+  # If the first peer has lost its volume, it must not found a second cluster.
   set --
   if [ "$peer" = 0 ] && { [ -f /peers/1/member.json ] || [ -f /peers/2/member.json ]; }; then
-    set -- --set cluster.other_peers=/dns4/peer1-consensus/tcp/9096,/dns4/peer2-consensus/tcp/9096
+    set -- --set 'cluster.other_peers=["/dns4/peer1-consensus/tcp/9096", "/dns4/peer2-consensus/tcp/9096"]'
   fi
   ctl --config "$folder" init --ipfs embedded --replication 2 --secret "$secret" "$@" \
     --set "cluster.peername=peer$peer" \

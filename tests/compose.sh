@@ -145,6 +145,14 @@ echo "compose: starting again without the volume of the first peer"
 compose down >>"$work/up.log" 2>&1
 docker volume rm "${project}_peer0" >/dev/null
 compose up -d >>"$work/up.log" 2>&1 || { tail -n 40 "$work/up.log"; exit 1; }
+is_waiting() { compose logs peer0-consensus 2>&1 | grep -F -- 'ctl peers invite --replace' >/dev/null; }
+for _ in $(seq 60); do is_waiting && break; sleep 1; done
+is_waiting || { echo "compose: the first peer does not wait for an invitation"; exit 1; }
+invite() { compose exec -T peer1-gateway ctl peers invite --replace peer0 | grep -o 'pinfold-invite-.*'; }
+for _ in $(seq 60); do invitation=$(invite 2>"$work/invite.log") && break; sleep 1; done
+[ -n "$invitation" ] || { cat "$work/invite.log"; exit 1; }
+compose exec -T peer0-gateway ctl init --if-missing --join "$invitation"
+compose restart peer0-consensus >>"$work/up.log" 2>&1
 has_pin() { target/debug/ctl --host "127.0.0.1:$port" pin ls 2>&1 | grep -q "$cid"; }
 for _ in $(seq 180); do has_pin && break; sleep 1; done
 has_pin || { echo "compose: the first peer has not joined the cluster again"; exit 1; }

@@ -135,11 +135,15 @@ done
 say "the cluster on one machine"
 mkdir "$work/peers" "$work/shared"
 command=$(sed -E "s#/(peers|shared)/#$work/\1/#g" deploy/init-peers.sh)
-readarray -t variables < <(yaml_variables docker-compose.yml 'version: .*')
+readarray -t variables < <(yaml_variables docker-compose.yml 'x-service: .*')
 peer=$work/peers/0
 new_peer docker-compose.yml "embedded ipfs 2 2" "$command" "${variables[@]}" > /dev/null
 old_peer
 upgrade docker-compose.yml "$command" "${variables[@]}" > /dev/null
+rm -r "$peer"
+touch "$work/peers/1/member.json"
+new_peer "docker-compose.yml, after the loss of the first volume" "embedded ipfs 2 2" "$command" > /dev/null
+grep -q peer2-consensus "$peer/service.json" || fail "the first peer would found a second cluster"
 peer=$work/peer
 
 say "Ansible"
