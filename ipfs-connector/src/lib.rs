@@ -228,8 +228,8 @@ async fn run_with(
         node: node.clone(),
         consensus: consensus.clone(),
     });
-    let notices = cache_notices::CacheNotices::new(channels.clone());
-    let privacy = privacy::PrivacyFollower::new(tracker.clone(), holds.clone(), notices, &config.folder);
+    let notice_channels = channels.clone();
+    let privacy = privacy::PrivacyFollower::new(tracker.clone(), holds.clone(), &config.folder);
     let privacy_names = names.clone();
     let privacy_interval = config.tracker.check_interval;
     let ipns = is_public.then(|| {
@@ -333,6 +333,9 @@ async fn run_with(
         let (private, members, end) = (node.clone(), peers.clone(), stop());
         let hiding = async move { end.race(privacy.run(&private, privacy_names, members, privacy_interval)).await };
         tasks.spawn(essential("privacy", hiding.map(drop), stop()));
+        let (hider, others, members, end) = (node.clone(), notice_channels, peers.clone(), stop());
+        let telling = async move { end.race(cache_notices::send(&hider, &others, members)).await };
+        tasks.spawn(essential("cache notices", telling.map(drop), stop()));
         let maintenance = maintain(node, collector, folder.clone(), data_folder, stop());
         tasks.spawn(essential("automatic collection", maintenance, stop()));
     }

@@ -29,7 +29,6 @@ use prost::Message as _;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cache_notices::CacheNotices;
 use crate::error::{ConnectorError, Result};
 use crate::holds::Holds;
 use crate::network::equivalent_cids;
@@ -59,7 +58,6 @@ const CALL_DEADLINE: Duration = Duration::from_secs(5);
 pub struct PrivacyFollower {
     tracker: Tracker,
     holds: Holds,
-    notices: CacheNotices,
     /// This file exists from a rejoin until the pins have been compared with the pinset.
     rejoined_file: PathBuf,
     /// Locked while the node is told an exposure, so that an older one does not overtake a newer one.
@@ -96,14 +94,8 @@ pub async fn is_private(tracker: &Tracker, cid: &Cid) -> Result<bool> {
 }
 
 impl PrivacyFollower {
-    pub fn new(tracker: Tracker, holds: Holds, notices: CacheNotices, peer_folder: &Path) -> PrivacyFollower {
-        PrivacyFollower {
-            tracker,
-            holds,
-            notices,
-            rejoined_file: peer_folder.join(REJOINED_FILE),
-            turn: Arc::default(),
-        }
+    pub fn new(tracker: Tracker, holds: Holds, peer_folder: &Path) -> PrivacyFollower {
+        PrivacyFollower { tracker, holds, rejoined_file: peer_folder.join(REJOINED_FILE), turn: Arc::default() }
     }
 
     /// `interval` is that of the comparison of all pins.
@@ -114,7 +106,6 @@ impl PrivacyFollower {
             self.compare(node, peers.clone(), interval),
             self.follow_held(node, peers.clone()),
             unlisted::follow(&self.tracker, node, peers.clone()),
-            self.notices.send(node, peers.clone()),
             follow_cluster(node, peers)
         );
     }
@@ -186,7 +177,7 @@ impl PrivacyFollower {
                 }
                 changes.push((cid, exposure));
             }
-            self.apply(node, changes).await?;
+            apply(node, changes).await?;
             drop(turn);
             is_done &= finished.len() == page.len();
             is_done &= finished.is_empty() || self.tracker.store.forget_exposures(finished).await.is_ok();
@@ -205,11 +196,7 @@ impl PrivacyFollower {
                     continue;
                 }
                 match self.hide_versions(node, &name.name).await {
-                    Ok(()) => {
-                        if hidden.insert(name.name.clone(), name.revision).is_none() {
-                            self.notices.request();
-                        }
-                    }
+                    Ok(()) => drop(hidden.insert(name.name.clone(), name.revision)),
                     Err(error) => {
                         tracing::debug!(%error, name = name.name, "cannot hide the versions of a name; retrying");
                         has_failed = true;
@@ -273,7 +260,7 @@ impl PrivacyFollower {
                 let rows = self.tracker.store.get(&due).await?;
                 let held = rows.values().filter(|item| item.is_held_removal());
                 let changes = held.filter_map(|item| Some((cid_from_bytes(&item.cid).ok()?, Exposure::Nothing)));
-                self.apply(node, changes.collect()).await?;
+                apply(node, changes.collect()).await?;
             }
         }
         Ok(())
@@ -340,28 +327,8 @@ impl PrivacyFollower {
                     changes.push((pin.cid, exposure));
                 }
             }
-            self.apply(node, changes).await?;
+            apply(node, changes).await?;
         }
-    }
-
-    /// Writes nothing if the node obeys already, or has nothing of the content.
-    async fn apply(&self, node: &EmbeddedNode, changes: Vec<(Cid, Exposure)>) -> Result<()> {
-        let store = node.store();
-        let hidden: Vec<Cid> =
-            changes.iter().filter(|(_, exposure)| *exposure != Exposure::All).map(|(cid, _)| *cid).collect();
-        if !hidden.is_empty() {
-            node.forget_fetched_blocks();
-        }
-        let change = async |(cid, exposure): (Cid, Exposure)| match store.pin(&cid).await? {
-            Some(pin) if pin.exposure != exposure => store.set_exposure(&cid, exposure).await,
-            Some(_) | None => Ok(()),
-        };
-        try_join_all(changes.into_iter().map(change)).await?;
-        store.hide(&hidden).await?;
-        if !hidden.is_empty() {
-            self.notices.request();
-        }
-        Ok(())
     }
 
     /// The caller has waited for `min_index`.
@@ -402,6 +369,22 @@ fn for_direct_pin(exposure: Exposure, item: &Item, on_node: &PinRow) -> Exposure
 fn may_belong_to_name(item: &Item) -> bool {
     let owners = types::Pin::decode(item.pin.as_slice()).map(|pin| pin.owners).unwrap_or_default();
     item.pin.is_empty() || owners.iter().any(|owner| holding_name(owner).is_some())
+}
+
+/// Writes nothing if the node obeys already, or has nothing of the content.
+async fn apply(node: &EmbeddedNode, changes: Vec<(Cid, Exposure)>) -> Result<()> {
+    let store = node.store();
+    let hidden: Vec<Cid> =
+        changes.iter().filter(|(_, exposure)| *exposure != Exposure::All).map(|(cid, _)| *cid).collect();
+    if !hidden.is_empty() {
+        node.forget_fetched_blocks();
+    }
+    let change = async |(cid, exposure): (Cid, Exposure)| match store.pin(&cid).await? {
+        Some(pin) if pin.exposure != exposure => store.set_exposure(&cid, exposure).await,
+        Some(_) | None => Ok(()),
+    };
+    try_join_all(changes.into_iter().map(change)).await?;
+    Ok(store.hide(&hidden).await?)
 }
 
 async fn describe(node: &EmbeddedNode, roots: &[Cid]) -> Result<PrivacyReply> {

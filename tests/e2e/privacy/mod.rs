@@ -2,6 +2,7 @@
 
 mod downloads;
 mod first;
+mod late_holder;
 mod requests;
 
 use cid::Cid;

@@ -8,7 +8,7 @@ use ctl::local::cluster::Ipfs;
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::eventually;
-use pinfold_tests::cluster::{TIMEOUT, TestCluster, programs};
+use pinfold_tests::cluster::{TestCluster, programs};
 use pinfold_tests::needs::{Need, are_met};
 use pinfold_tests::stored;
 use serde_json::json;
@@ -459,29 +459,4 @@ async fn a_pin_that_arrives_before_consensus_has_started_inherits_privacy_too() 
     }
     let listed = cluster.ctl_prints(0, &["pin", "ls", &part]).await;
     assert!(listed.to_lowercase().contains("private"), "{listed}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn what_a_late_holder_has_served_leaves_the_caches_of_other_peers_when_it_obeys() {
-    let cluster = TestCluster::start(3).await;
-    let holder = (cluster.leader(&[0, 1, 2]).await + 1) % 3;
-    let other = (holder + 1) % 3;
-    let cid = add(&cluster, &[1, 2], &["--replication=1", &format!("--allocations=peer{holder}")]).await;
-    let consensus = cluster.peer(holder).service(ServiceKind::Consensus).unwrap();
-    consensus.stop().await;
-    cluster.ctl_prints(other, &["pin", "add", "--no-status", "--private", &cid]).await;
-    // A connector that has started keeps blocks for the longest time.
-    let connector = cluster.peer(other).service(ServiceKind::Connector).unwrap();
-    connector.stop().await;
-    connector.resume().await;
-    let status = async || {
-        let request = Request::line(&format!("GET /ipfs/{}?format=raw", piece_cid(1)));
-        ask_gateway(&cluster, other, request).await.status
-    };
-    cluster.peer(other).wait_ready(TIMEOUT, |_| {}).await.unwrap();
-    eventually("the late holder serves", || async { status().await == 200 }).await;
-
-    consensus.resume().await;
-
-    eventually("the cache is empty", || async { status().await == 404 }).await;
 }
