@@ -44,7 +44,7 @@ pub async fn send(node: &EmbeddedNode, channels: &Channels, peers: PeersHandle) 
     }
 }
 
-/// A peer empties its cache with each report about privacy. Returns its ID if it has answered.
+/// Returns the ID of the peer if it has emptied its cache.
 async fn tell(channels: &Channels, peer: &PeerInfo) -> Option<PeerId> {
     let mut client = HoldingsClient::new(channels.to(ServiceKind::Connector, &peer.peer_id, &peer.addresses.connector));
     match call("empty the cache", PEER_DEADLINE, client.privacy(PrivacyCall::default())).await {

@@ -179,6 +179,12 @@ impl Holdings for HoldingsService {
 
     async fn privacy(&self, request: Request<PrivacyCall>) -> Result<Response<PrivacyReply>, Status> {
         check_count(request.get_ref().roots.len())?;
+        // An empty call is a cache notice. It must work without a leader, too.
+        if *request.get_ref() == PrivacyCall::default() {
+            self.0.node.forget_fetched_blocks();
+            return Ok(Response::new(PrivacyReply { obeys: true, ..PrivacyReply::default() }));
+        }
+
         self.0.tracker.wait_for_index(request.get_ref().min_index).await;
         self.0.collector.holds.review_edits().await?;
         Ok(Response::new(self.0.privacy.report(request.into_inner()).await?))

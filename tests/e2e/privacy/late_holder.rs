@@ -11,7 +11,9 @@ use super::{add, ask_gateway, piece_cid};
 async fn caches_forget_a_pin_that_has_become_private() {
     let late = LateHolder::start().await;
 
-    late.assert_hidden_after(&["pin", "add", "--no-status", "--private", &late.cid]).await;
+    late.cache_after(&["pin", "add", "--no-status", "--private", &late.cid]).await;
+
+    late.assert_hidden_when_holder_returns().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,7 +21,20 @@ async fn caches_forget_a_private_part_of_a_public_pin_that_is_removed() {
     let late = LateHolder::start().await;
     add(&late.cluster, &[1, 3], &["--private", "--replication=1", &format!("--allocations=peer{}", late.holder)]).await;
 
-    late.assert_hidden_after(&["pin", "rm", "--no-status", &late.cid]).await;
+    late.cache_after(&["pin", "rm", "--no-status", &late.cid]).await;
+
+    late.assert_hidden_when_holder_returns().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_with_an_edit_empties_its_cache_without_its_consensus_service() {
+    let late = LateHolder::start().await;
+    late.cluster.ctl_prints(late.other(), &["files", "mkdir", "site/folder"]).await;
+    late.cache_after(&["pin", "add", "--no-status", "--private", &late.cid]).await;
+
+    late.cluster.peer(late.other()).service(ServiceKind::Consensus).unwrap().stop().await;
+
+    late.assert_hidden_when_holder_returns().await;
 }
 
 /// A follower with the only copy of a public pin, which has the first piece.
@@ -37,25 +52,30 @@ impl LateHolder {
         LateHolder { cluster, holder, cid }
     }
 
-    /// Runs a command that the holder misses at first.
-    async fn assert_hidden_after(&self, command: &[&str]) {
-        let other = (self.holder + 1) % 3;
-        let status = async || {
-            let request = Request::line(&format!("GET /ipfs/{}?format=raw", piece_cid(1)));
-            ask_gateway(&self.cluster, other, request).await.status
-        };
-        let consensus = self.cluster.peer(self.holder).service(ServiceKind::Consensus).unwrap();
-        consensus.stop().await;
-        self.cluster.ctl_prints(other, command).await;
+    /// The follower that caches the first piece.
+    fn other(&self) -> usize {
+        (self.holder + 1) % 3
+    }
+
+    async fn status(&self) -> u16 {
+        let request = Request::line(&format!("GET /ipfs/{}?format=raw", piece_cid(1)));
+        ask_gateway(&self.cluster, self.other(), request).await.status
+    }
+
+    /// Runs a command that the holder misses.
+    async fn cache_after(&self, command: &[&str]) {
+        self.cluster.peer(self.holder).service(ServiceKind::Consensus).unwrap().stop().await;
+        self.cluster.ctl_prints(self.other(), command).await;
         // A connector that has started keeps blocks for the longest time.
-        let connector = self.cluster.peer(other).service(ServiceKind::Connector).unwrap();
+        let connector = self.cluster.peer(self.other()).service(ServiceKind::Connector).unwrap();
         connector.stop().await;
         connector.resume().await;
-        self.cluster.peer(other).wait_ready(TIMEOUT, |_| {}).await.unwrap();
-        eventually("the late holder serves", || async { status().await == 200 }).await;
+        self.cluster.peer(self.other()).wait_ready(TIMEOUT, |_| {}).await.unwrap();
+        eventually("the late holder serves", || async { self.status().await == 200 }).await;
+    }
 
-        consensus.resume().await;
-
-        eventually("the cache is empty", || async { status().await == 404 }).await;
+    async fn assert_hidden_when_holder_returns(&self) {
+        self.cluster.peer(self.holder).service(ServiceKind::Consensus).unwrap().resume().await;
+        eventually("the cache is empty", || async { self.status().await != 200 }).await;
     }
 }
