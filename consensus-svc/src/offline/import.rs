@@ -22,7 +22,7 @@ use pinfold_common::size::number_text;
 use pinfold_proto::types;
 use rand::Rng as _;
 
-use super::{ImportArgs, io_failed, parse_peers};
+use super::{ImportArgs, io_failed, parse_peers, uploads};
 use crate::config::Config;
 use crate::error::Result;
 use crate::folder::state_folder::{Replacement, StateFolder, has_data};
@@ -71,11 +71,11 @@ pub async fn run(config: &Config, folder: &StateFolder, arguments: &ImportArgs) 
     let filled = match path {
         Some(path) => {
             let file = File::open(path).map_err(|error| io_failed("open", path, &error))?;
-            fill(&replacement, file, &overrides, &mut initial).await
+            fill(folder, &replacement, file, &overrides, &mut initial).await
         }
         None => {
             eprintln!("reading from stdin, press Ctrl-D to finish");
-            fill(&replacement, &mut stdin, &overrides, &mut initial).await
+            fill(folder, &replacement, &mut stdin, &overrides, &mut initial).await
         }
     };
     let pins = filled.map_err(|error| error.in_file(name))?;
@@ -304,6 +304,7 @@ impl Heirs<'_> {
 }
 
 async fn fill(
+    folder: &StateFolder,
     replacement: &Replacement,
     reader: impl Read,
     overrides: &Overrides,
@@ -361,6 +362,7 @@ async fn fill(
             holders.iter().map(|peer| ids::peer_from_bytes(peer).map(|peer| peer.to_string())).collect();
         initial.settings.insert(AWAITED.to_owned(), holders.map_err(Failed::Input)?.join(","));
     }
+    uploads::copy_present(folder, initial, &mut builder).await.map_err(Failed::Store)?;
     let kept = builder.finish(initial).await?;
     if pins.without_type > 0 {
         eprintln!("{} objects have no valid type; imported them as pins", number_text(pins.without_type));

@@ -7,6 +7,7 @@
 mod export;
 mod import;
 mod recover;
+mod uploads;
 mod user;
 
 use std::path::{Path, PathBuf};

@@ -7,8 +7,8 @@ use pinfold_common::machine::member::Member;
 use pinfold_common::model::phrases;
 use pinfold_common::size::number_text;
 
-use super::RecoverArgs;
 use super::import::{self, new_cluster};
+use super::{RecoverArgs, uploads};
 use crate::cluster::changes;
 use crate::config::Config;
 use crate::error::Result;
@@ -104,6 +104,10 @@ async fn recover(
     // An earlier state may list a removal whose content has been pinned again since.
     if arguments.from.is_none() {
         copy_removals(state, &mut builder).await?;
+    }
+    uploads::copy_own(state, &initial, &mut builder).await?;
+    if arguments.from.is_some() {
+        uploads::copy_present(folder, &initial, &mut builder).await?;
     }
     let pins = builder.finish(&initial).await?;
     Ok(Some((replacement, initial, pins)))

@@ -114,6 +114,11 @@ impl OfflineState {
         self.state.list_removals_dry_run(after).await
     }
 
+    /// Lists the records of uploads without a pin that follow the ID `after`. The list is empty if there are no further ones.
+    pub async fn list_records(&self, after: Option<u64>) -> Result<Vec<types::Reservation>> {
+        self.state.list_records_dry_run(after).await
+    }
+
     /// Rolls back the applied entries and closes the files.
     pub async fn close(self) {
         self.state.close().await;

@@ -15,6 +15,7 @@ use super::log::Log;
 use super::record::{LogId, Membership, Vote};
 use super::state::BulkWriter;
 use super::{LOG_FILE, sqlite};
+use crate::pinset::unpinned::Changes;
 use crate::pinset::{PeerTable, View};
 
 /// Number of pins or pin objects to write in one transaction.
@@ -109,6 +110,16 @@ impl StateBuilder {
         self.writer.rows.put_removals(removals, accounts).await?;
         self.writer.rows.flush().await?;
         self.written(removals.len()).await
+    }
+
+    /// Adds records of uploads without a pin. A record replaces an earlier one with the same ID.
+    pub async fn put_records(&mut self, records: Vec<types::Reservation>) -> Result<()> {
+        let changes = Changes { records: records.iter().map(|record| record.id).collect(), ..Changes::default() };
+        let mut view = View::default();
+        view.unpinned.extend(records.into_iter().map(|record| (record.id, Some(record))));
+        self.writer.rows.write_unpinned(&changes, &view).await?;
+        self.writer.rows.flush().await?;
+        self.written(changes.records.len()).await
     }
 
     /// Records that rows were written, and commits the transaction if it has become large.

@@ -41,7 +41,7 @@ async fn ask_gateway(cluster: &TestCluster, peer: usize, request: Request) -> Re
     request.send(&cluster.port(peer, "ipfs.gateway")).await.unwrap()
 }
 
-async fn is_served(cluster: &TestCluster, cid: &str) -> bool {
+pub async fn is_served(cluster: &TestCluster, cid: &str) -> bool {
     let mut statuses = Vec::new();
     for peer in 0..cluster.len() {
         statuses.push(ask_gateway(cluster, peer, Request::line(&format!("GET /ipfs/{cid}?format=raw"))).await.status);

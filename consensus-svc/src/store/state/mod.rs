@@ -363,6 +363,12 @@ impl State {
         listed.await.map_err(|_| self.closed())?
     }
 
+    pub(super) async fn list_records_dry_run(&self, after: Option<u64>) -> Result<Vec<types::Reservation>> {
+        let (done, listed) = oneshot::channel();
+        self.send(Op::ListRecords { after, done }).await?;
+        listed.await.map_err(|_| self.closed())?
+    }
+
     /// Whether this state began with a snapshot. Otherwise, it was built only from the log.
     pub(super) fn is_from_snapshot(&self) -> bool {
         self.generation().path.file_name().is_none_or(|name| name != files::INITIAL)

@@ -62,6 +62,11 @@ pub enum Op {
         after: i64,
         done: oneshot::Sender<Result<Vec<(i64, types::Removal)>>>,
     },
+    /// Like `List`, for the records of uploads without a pin.
+    ListRecords {
+        after: Option<u64>,
+        done: oneshot::Sender<Result<Vec<types::Reservation>>>,
+    },
     /// Adds the next pins to the census.
     Count {
         done: oneshot::Sender<Result<()>>,

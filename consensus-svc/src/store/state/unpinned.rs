@@ -89,6 +89,17 @@ impl Rows {
         Ok(())
     }
 
+    /// Returns a page of the records that follow the one with the ID `after`.
+    pub async fn records_by_id(&mut self, after: Option<u64>) -> Result<Vec<Reservation>> {
+        if !has_tables(&mut self.connection).await? {
+            return Ok(Vec::new());
+        }
+        let sql = "SELECT v, sum FROM uploads WHERE id >= ?1 AND id IS NOT ?2 ORDER BY id LIMIT +?3";
+        let after = after.map(u64::cast_signed);
+        let query = sqlx::query(sql).bind(after.unwrap_or(i64::MIN)).bind(after).bind(PAGE as i64);
+        query.fetch_all(&mut self.connection).await.map_err(Error::sqlite(LOADING))?.iter().map(message_in).collect()
+    }
+
     pub async fn write_unpinned(&mut self, changes: &Changes, view: &View) -> Result<()> {
         if *changes == Changes::default() {
             return Ok(());

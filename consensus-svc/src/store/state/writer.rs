@@ -82,6 +82,10 @@ impl Writer {
                     let result = self.rows.removals_after(after).await;
                     self.answer(done, result)
                 }
+                Op::ListRecords { after, done } => {
+                    let result = self.rows.records_by_id(after).await;
+                    self.answer(done, result)
+                }
                 Op::Count { done } => {
                     let result = self.count_next_pins().await;
                     self.answer(done, result)

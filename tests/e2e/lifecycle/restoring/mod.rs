@@ -1,6 +1,7 @@
 //! What becomes of the content that a restored pinset lacks, or asks less of.
 
 mod leaving;
+mod uploads;
 
 use std::path::Path;
 

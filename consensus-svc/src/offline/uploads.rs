@@ -1,0 +1,45 @@
+//! Carries the records of this peer's uploads without a pin into a new state.
+//!
+//! A peer proposes missing records from its holds. But if its index is lost too, the records are all that keeps these
+//! uploads from being collected. A peer that has its index reports those that have ended in the meantime.
+
+use pinfold_common::model::reservation::is_for_edit;
+use pinfold_proto::types::{Reservation, UploadCopy};
+
+use crate::error::Result;
+use crate::folder::state_folder::{StateFolder, has_data};
+use crate::store::{InitialState, OfflineState, StateBuilder};
+
+pub async fn copy_own(state: &OfflineState, initial: &InitialState, builder: &mut StateBuilder) -> Result<()> {
+    let mut after = None;
+    loop {
+        let records = state.list_records(after).await?;
+        let Some(last) = records.last() else { return Ok(()) };
+        after = Some(last.id);
+        builder.put_records(records.into_iter().filter_map(|record| own_part(record, initial)).collect()).await?;
+    }
+}
+
+/// The same for the state that is about to be replaced, as far as it can be read.
+pub async fn copy_present(folder: &StateFolder, initial: &InitialState, builder: &mut StateBuilder) -> Result<()> {
+    if !has_data(folder.path()).unwrap_or(false) {
+        return Ok(());
+    }
+    let Ok(state) = OfflineState::open(folder.path(), &folder.scratch()).await else { return Ok(()) };
+    let copied = copy_own(&state, initial, builder).await;
+    state.close().await;
+    copied
+}
+
+/// The other peers add their copies when they rejoin.
+fn own_part(record: Reservation, initial: &InitialState) -> Option<Reservation> {
+    let is_own = |copy: &&UploadCopy| copy.peer_id == initial.own.peer_id;
+    let copy = record.copies.iter().find(is_own).filter(|_| !is_for_edit(&record))?.clone();
+    Some(Reservation {
+        revision: initial.applied.index,
+        kept_bytes: record.size_bytes,
+        copies: vec![copy],
+        departed: Vec::new(),
+        ..record
+    })
+}
