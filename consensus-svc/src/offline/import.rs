@@ -362,7 +362,7 @@ async fn fill(
             holders.iter().map(|peer| ids::peer_from_bytes(peer).map(|peer| peer.to_string())).collect();
         initial.settings.insert(AWAITED.to_owned(), holders.map_err(Failed::Input)?.join(","));
     }
-    uploads::copy_present(folder, initial, &mut builder).await.map_err(Failed::Store)?;
+    uploads::copy_present(folder, None, initial, &mut builder).await.map_err(Failed::Store)?;
     let kept = builder.finish(initial).await?;
     if pins.without_type > 0 {
         eprintln!("{} objects have no valid type; imported them as pins", number_text(pins.without_type));

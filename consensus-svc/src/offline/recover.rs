@@ -105,9 +105,9 @@ async fn recover(
     if arguments.from.is_none() {
         copy_removals(state, &mut builder).await?;
     }
-    uploads::copy_own(state, &initial, &mut builder).await?;
-    if arguments.from.is_some() {
-        uploads::copy_present(folder, &initial, &mut builder).await?;
+    match arguments.from {
+        Some(_) => uploads::copy_present(folder, Some(state), &initial, &mut builder).await?,
+        None => uploads::copy_own(state, &initial, &mut builder).await?,
     }
     let pins = builder.finish(&initial).await?;
     Ok(Some((replacement, initial, pins)))

@@ -20,15 +20,41 @@ pub async fn copy_own(state: &OfflineState, initial: &InitialState, builder: &mu
     }
 }
 
-/// The same for the state that is about to be replaced, as far as it can be read.
-pub async fn copy_present(folder: &StateFolder, initial: &InitialState, builder: &mut StateBuilder) -> Result<()> {
-    if !has_data(folder.path()).unwrap_or(false) {
-        return Ok(());
+/// Copies from the state that is about to be replaced, if it can be read. The records of `backup` count only if that state
+/// cannot tell which of them have ended.
+pub async fn copy_present(
+    folder: &StateFolder,
+    backup: Option<&OfflineState>,
+    initial: &InitialState,
+    builder: &mut StateBuilder,
+) -> Result<()> {
+    let mut present = None;
+    if has_data(folder.path()).unwrap_or(false) {
+        present = OfflineState::open(folder.path(), &folder.scratch()).await.ok();
     }
-    let Ok(state) = OfflineState::open(folder.path(), &folder.scratch()).await else { return Ok(()) };
-    let copied = copy_own(&state, initial, builder).await;
-    state.close().await;
+    let needed = backup.filter(|backup| !present.as_ref().is_some_and(|present| is_later(present, backup)));
+
+    let copying = async {
+        for state in needed.into_iter().chain(&present) {
+            copy_own(state, initial, builder).await?;
+        }
+        Ok(())
+    };
+    let copied = copying.await;
+    if let Some(present) = present {
+        present.close().await;
+    }
     copied
+}
+
+/// Each restore begins a new cluster with a higher lineage.
+fn is_later(present: &OfflineState, backup: &OfflineState) -> bool {
+    let index = |state: &OfflineState| state.last().map(|last| last.index);
+    if present.facts().cluster_id == backup.facts().cluster_id {
+        index(present) >= index(backup)
+    } else {
+        present.facts().lineage > backup.facts().lineage
+    }
 }
 
 /// The other peers add their copies when they rejoin.

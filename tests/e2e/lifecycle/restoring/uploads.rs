@@ -45,17 +45,24 @@ async fn an_upload_that_is_newer_than_the_backup_outlasts_a_restore_without_the_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_does_not_bring_back_an_upload_that_the_index_knows_to_have_ended() {
-    let cluster = start(1).await;
-    let ended = add(&cluster, &[1, 2], &["--no-pin"]).await;
-    let backup = save_pinset(&cluster).await;
-    let record = cluster.ctl_json(0, &["uploads", "ls"]).await;
-    cluster.ctl_prints(0, &["uploads", "rm", record["id"].as_str().unwrap()]).await;
-    eventually("the end", || async { !is_served(&cluster, &ended).await }).await;
-    cluster.peer(0).stop().await;
+async fn a_restore_does_not_bring_back_an_upload_that_the_index_or_the_state_knows_to_have_ended() {
+    for has_index in [true, false] {
+        let cluster = start(1).await;
+        let ended = add(&cluster, &[1, 2], &["--no-pin"]).await;
+        let backup = save_pinset(&cluster).await;
+        let record = cluster.ctl_json(0, &["uploads", "ls"]).await;
+        cluster.ctl_prints(0, &["uploads", "rm", record["id"].as_str().unwrap()]).await;
+        eventually("the end", || async { !is_served(&cluster, &ended).await }).await;
+        if has_index {
+            lose_machine(&cluster).await;
+        } else {
+            cluster.peer(0).stop().await;
+            remove_index(&cluster.peer(0).folder);
+        }
 
-    restore_and_start(&cluster, &backup).await;
+        restore_and_start(&cluster, &backup).await;
 
-    eventually("the end of the record", || async { !is_listed(&cluster, &ended).await }).await;
-    assert!(!is_served(&cluster, &ended).await);
+        eventually("the end of the record", || async { !is_listed(&cluster, &ended).await }).await;
+        assert!(!is_served(&cluster, &ended).await);
+    }
 }
