@@ -128,6 +128,11 @@ impl Model {
                 });
                 if route == Route::Ctl {
                     self.interrupted.insert(owner);
+                } else {
+                    // It also keeps the linked blocks that it has copied from the cluster, before it missed one.
+                    let privacy = self.inherited_privacy(owner, content.file);
+                    let copied = Upload { copies: 0..=copies, lifetime: Lifetime::Hour, privacy, is_certain: false };
+                    self.uploads.entry((owner, content.file.whole())).or_insert(copied);
                 }
             }
             Operation::Add { user, content, .. } | Operation::Store { user, content, .. } => {
