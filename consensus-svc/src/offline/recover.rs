@@ -106,8 +106,8 @@ async fn recover(
         copy_removals(state, &mut builder).await?;
     }
     match arguments.from {
-        Some(_) => uploads::copy_present(folder, Some(state), &initial, &mut builder).await?,
-        None => uploads::copy_own(state, &initial, &mut builder).await?,
+        Some(_) => uploads::copy_present(folder, Some(state), &mut initial, &mut builder).await?,
+        None => uploads::copy_own(state, &mut initial, &mut builder).await?,
     }
     let pins = builder.finish(&initial).await?;
     Ok(Some((replacement, initial, pins)))

@@ -3,6 +3,8 @@
 //! A peer proposes missing records from its holds. But if its index is lost too, the records are all that keeps these
 //! uploads from being collected. A peer that has its index reports those that have ended in the meantime.
 
+use std::collections::BTreeMap;
+
 use pinfold_common::model::reservation::is_for_edit;
 use pinfold_proto::types::{Reservation, UploadCopy};
 
@@ -10,7 +12,18 @@ use crate::error::Result;
 use crate::folder::state_folder::{StateFolder, has_data};
 use crate::store::{InitialState, OfflineState, StateBuilder};
 
-pub async fn copy_own(state: &OfflineState, initial: &InitialState, builder: &mut StateBuilder) -> Result<()> {
+/// The setting with the earlier clusters whose records a state has taken, each as `<ID>:<log index>`.
+const SOURCES: &str = "upload_sources";
+
+pub async fn copy_own(state: &OfflineState, initial: &mut InitialState, builder: &mut StateBuilder) -> Result<()> {
+    let mut sources = sources_in(&initial.settings);
+    for (cluster, index) in sources_of(state) {
+        let known = sources.entry(cluster).or_default();
+        *known = index.max(*known);
+    }
+    let listed: Vec<String> = sources.iter().map(|(cluster, index)| format!("{cluster}:{index}")).collect();
+    initial.settings.insert(SOURCES.to_owned(), listed.join(","));
+
     let mut after = None;
     loop {
         let records = state.list_records(after).await?;
@@ -25,7 +38,7 @@ pub async fn copy_own(state: &OfflineState, initial: &InitialState, builder: &mu
 pub async fn copy_present(
     folder: &StateFolder,
     backup: Option<&OfflineState>,
-    initial: &InitialState,
+    initial: &mut InitialState,
     builder: &mut StateBuilder,
 ) -> Result<()> {
     let mut present = None;
@@ -47,14 +60,30 @@ pub async fn copy_present(
     copied
 }
 
-/// Each restore begins a new cluster with a higher lineage.
+/// Whether the records of `present` come from the cluster of `backup`, at its time or later.
 fn is_later(present: &OfflineState, backup: &OfflineState) -> bool {
-    let index = |state: &OfflineState| state.last().map(|last| last.index);
-    if present.facts().cluster_id == backup.facts().cluster_id {
-        index(present) >= index(backup)
-    } else {
-        present.facts().lineage > backup.facts().lineage
-    }
+    let (cluster, index) = position_of(backup);
+    sources_of(present).get(&cluster).is_some_and(|known| *known >= index)
+}
+
+fn position_of(state: &OfflineState) -> (String, u64) {
+    (hex::encode(&state.facts().cluster_id), state.last().map_or(0, |last| last.index))
+}
+
+/// Includes the state itself.
+fn sources_of(state: &OfflineState) -> BTreeMap<String, u64> {
+    let mut sources = sources_in(&state.facts().settings);
+    sources.extend([position_of(state)]);
+    sources
+}
+
+fn sources_in(settings: &BTreeMap<String, String>) -> BTreeMap<String, u64> {
+    let entries = settings.get(SOURCES).into_iter().flat_map(|listed| listed.split(','));
+    let parse = |entry: &str| {
+        let (cluster, index) = entry.split_once(':')?;
+        Some((cluster.to_owned(), index.parse().ok()?))
+    };
+    entries.filter_map(parse).collect()
 }
 
 /// The other peers add their copies when they rejoin.
