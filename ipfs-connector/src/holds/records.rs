@@ -198,23 +198,27 @@ impl Holds {
     /// Compares in both directions, after a start and after the pinset has been replaced.
     async fn compare_all(&self, log: &str) -> Result<()> {
         let is_restored = self.are_restored().await?;
+        let mark = i64::from(crc32fast::hash(log.as_bytes())) + 2;
+        let mut is_other_log = false;
+        let mut has_all_holds = is_restored;
+        if let Some(node) = self.table.embedded() {
+            is_other_log = node.store().mark(LOG_MARK).await? != mark;
+            // The log that the store has seen since its rebuild may have lacked the records, too.
+            has_all_holds &= !(is_other_log && node.has_rescued().await?);
+        }
+
         let mut after = None;
         loop {
             let request = UnpinnedCall { user: None, peer_id: self.own.to_bytes(), after };
             let page = call("list the uploads", CALL_DEADLINE, self.space().unpinned(request)).await?;
             let Some(next) = page.next else { break };
             after = Some(next);
-            self.compare_listed(page.reservations, is_restored).await?;
+            self.compare_listed(page.reservations, has_all_holds).await?;
         }
 
-        let mut is_other_log = false;
-        let mark = i64::from(crc32fast::hash(log.as_bytes())) + 2;
-        if let Some(node) = self.table.embedded() {
-            if !is_restored {
-                self.restore_from_list(node).await?;
-                node.store().hash_needed().await?;
-            }
-            is_other_log = node.store().mark(LOG_MARK).await? != mark;
+        if let Some(node) = self.table.embedded().filter(|_| !is_restored) {
+            self.restore_from_list(node).await?;
+            node.store().hash_needed().await?;
         }
         // A provisional hold may have had its record in the other log.
         for stage in [Stage::Recorded].into_iter().chain(is_other_log.then_some(Stage::Provisional)) {
@@ -235,14 +239,14 @@ impl Holds {
     }
 
     /// A hold that only its record knows has been lost with the index, or else has ended since the state was saved.
-    async fn compare_listed(&self, mut records: Vec<Reservation>, is_restored: bool) -> Result<()> {
+    async fn compare_listed(&self, mut records: Vec<Reservation>, has_all_holds: bool) -> Result<()> {
         let hold_of = |record: &Reservation| record.copies.first().map_or(0, |copy| copy.hold);
         let known = self.table.get(&records.iter().map(hold_of).collect::<Vec<_>>()).await?;
         records.retain(|record| known.iter().all(|hold| hold.id != hold_of(record)));
         if records.is_empty() {
             return Ok(());
         }
-        match self.table.embedded().filter(|_| !is_restored) {
+        match self.table.embedded().filter(|_| !has_all_holds) {
             Some(node) => {
                 let restoring = records.iter().map(|record| self.restore(node, hold_of(record), record));
                 futures::future::try_join_all(restoring).await.map(drop)

@@ -5,7 +5,7 @@ use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::stored;
 
 use super::{lose_machine, remove_index, restore_and_start, save_pinset};
-use crate::lifecycle::start;
+use crate::lifecycle::{ctl_prints, start};
 use crate::privacy::{add, assert_hidden, is_served};
 
 async fn is_listed(cluster: &TestCluster, cid: &str) -> bool {
@@ -65,4 +65,39 @@ async fn a_restore_does_not_bring_back_an_upload_that_the_index_or_the_state_kno
         eventually("the end of the record", || async { !is_listed(&cluster, &ended).await }).await;
         assert!(!is_served(&cluster, &ended).await);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uploads_come_back_with_their_backup_after_an_older_one_has_run_without_the_index() {
+    let cluster = start(1).await;
+    let older = save_pinset(&cluster).await;
+    let upload = add(&cluster, &[1, 2], &["--no-pin"]).await;
+    let newer = save_pinset(&cluster).await;
+    lose_machine(&cluster).await;
+    remove_index(&cluster.peer(0).folder);
+    restore_and_start(&cluster, &older).await;
+    cluster.settle().await;
+    cluster.peer(0).stop().await;
+
+    restore_and_start(&cluster, &newer).await;
+
+    eventually("the upload", || is_served(&cluster, &upload)).await;
+    assert!(is_listed(&cluster, &upload).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_stays_ended_after_the_restore_of_an_older_backup_and_then_of_its_own() {
+    let cluster = start(1).await;
+    let older = save_pinset(&cluster).await;
+    let ended = add(&cluster, &[1, 2], &["--no-pin"]).await;
+    let newer = save_pinset(&cluster).await;
+    let record = cluster.ctl_json(0, &["uploads", "ls"]).await;
+    cluster.ctl_prints(0, &["uploads", "rm", record["id"].as_str().unwrap()]).await;
+    cluster.peer(0).stop().await;
+    remove_index(&cluster.peer(0).folder);
+    ctl_prints(&cluster.peer(0).folder, &["backup", "restore", "--force", &older]).await;
+
+    restore_and_start(&cluster, &newer).await;
+
+    assert!(!is_listed(&cluster, &ended).await);
 }
