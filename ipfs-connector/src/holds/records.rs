@@ -204,7 +204,7 @@ impl Holds {
         if let Some(node) = self.table.embedded() {
             is_other_log = node.store().mark(LOG_MARK).await? != mark;
             // The log that the store has seen since its rebuild may have lacked the records, too.
-            has_all_holds &= !(is_other_log && node.has_rescued().await?);
+            has_all_holds &= !node.has_rescued().await?;
         }
 
         let mut after = None;
