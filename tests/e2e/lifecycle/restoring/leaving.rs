@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use pinfold_common::security::tls::ServiceKind;
-use pinfold_tests::cluster::TIMEOUT;
+use pinfold_tests::cluster::{TIMEOUT, TestCluster};
 use pinfold_tests::stored;
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStderr};
@@ -72,12 +72,8 @@ async fn the_removal_of_a_peer_that_has_lost_its_tracker_does_not_wait_for_an_ex
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_removal_of_a_peer_waits_for_its_restarting_connector_to_report_held_unpins() {
-    let cluster = start(2).await;
+    let cluster = with_held_unpin_on_second_peer().await;
     let first = &cluster.peer(0).folder;
-    let backup = save_pinset(&cluster).await;
-    let (lost, _) = add_file(&cluster, &["--replication=1", "--allocations=peer1"]).await;
-    restore_and_rejoin(&cluster, &backup).await;
-    wait_for_text(first, &["approve"], &lost).await;
     let connector = cluster.peer(1).service(ServiceKind::Connector).unwrap();
     connector.stop().await;
 
@@ -90,12 +86,8 @@ async fn the_removal_of_a_peer_waits_for_its_restarting_connector_to_report_held
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_removal_of_a_peer_goes_on_waiting_when_a_connector_with_held_unpins_stops() {
-    let cluster = start(2).await;
+    let cluster = with_held_unpin_on_second_peer().await;
     let first = &cluster.peer(0).folder;
-    let backup = save_pinset(&cluster).await;
-    let (lost, _) = add_file(&cluster, &["--replication=1", "--allocations=peer1"]).await;
-    restore_and_rejoin(&cluster, &backup).await;
-    wait_for_text(first, &["approve"], &lost).await;
     let mut removal = Removal::of_second_peer(first);
     removal.wait_for("approve the rest").await;
 
@@ -113,6 +105,16 @@ async fn the_removal_of_a_peer_warns_if_its_connector_cannot_report_held_unpins(
 
     removal.wait_for("warning: the peer does not say whether it has content that waits for approval").await;
     removal.wait_for("| removed").await;
+}
+
+async fn with_held_unpin_on_second_peer() -> TestCluster {
+    let cluster = start(2).await;
+    let first = &cluster.peer(0).folder;
+    let backup = save_pinset(&cluster).await;
+    let (lost, _) = add_file(&cluster, &["--replication=1", "--allocations=peer1"]).await;
+    restore_and_rejoin(&cluster, &backup).await;
+    wait_for_text(first, &["approve"], &lost).await;
+    cluster
 }
 
 /// A running `ctl peers rm`.
