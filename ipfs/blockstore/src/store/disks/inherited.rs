@@ -14,7 +14,7 @@ use crate::{Result, StoreError};
 
 /// The key in the table `meta` that is 1 while the protection lasts.
 pub(super) const INHERITED: &str = "inherited";
-/// The key of the cluster that has used the disks before their index was lost, until the present cluster is known.
+/// The key of the cluster that has used the disks before their index was lost, until another cluster uses them.
 const CLUSTER_OF_DISKS: &str = "cluster_of_disks";
 
 /// 0 if a label names no cluster.
@@ -42,12 +42,10 @@ impl Shared {
     /// A peer keeps its ID when it restores a pinset, but begins a new cluster, which may lack pins of the earlier one.
     pub(super) async fn protect_if_restored(self: &Arc<Self>, cluster: &str) -> sqlx::Result<()> {
         let earlier = setting(&mut *self.database.readers.acquire().await?, CLUSTER_OF_DISKS).await?;
-        if earlier == 0 || cluster.is_empty() {
+        if earlier == 0 || cluster.is_empty() || earlier == number_of(cluster) {
             return Ok(());
         }
-        if earlier != number_of(cluster) {
-            self.set_inherited(true).await?;
-        }
+        self.set_inherited(true).await?;
         set(&mut *self.database.writer.acquire().await?, CLUSTER_OF_DISKS, 0).await
     }
 

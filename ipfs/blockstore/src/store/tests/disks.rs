@@ -334,7 +334,7 @@ async fn inherited_blocks_outlast_a_pin_and_a_rebuild_until_they_are_dropped() {
 
 #[tokio::test]
 async fn own_disks_without_their_index_count_as_inherited_only_in_another_cluster() {
-    for (cluster, is_inherited) in [("a1", false), ("b2", true)] {
+    for (cluster, has_run_before, is_inherited) in [("a1", false, false), ("b2", false, true), ("b2", true, true)] {
         let machine = Machine::new(2);
         let store = machine.open().await;
         one_on_each(&machine, &store).await;
@@ -343,6 +343,9 @@ async fn own_disks_without_their_index_count_as_inherited_only_in_another_cluste
         fs::remove_dir_all(machine.root.path().join("index")).unwrap();
         let store = machine.open().await;
         adopt(&store).await;
+        if has_run_before {
+            store.set_cluster("a1").await.unwrap();
+        }
         store.close().await;
 
         let store = machine.open().await;
