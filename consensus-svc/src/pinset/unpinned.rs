@@ -1,6 +1,9 @@
 //! The records of uploads without a pin. There may be millions, so only their sums stay in memory.
 //!
 //! A peer gives up its copy only when the log tells it to. A record that is merely absent ends nothing.
+//!
+//! A record whose copies have all departed stays, but is neither listed nor charged. A disk that returns without its
+//! index learns from it what to keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +23,7 @@ const REMOVED_ACCOUNT: &str = "uploads.removed.";
 /// The setting with the Unix time at which a removed peer last took the only copy of a kept upload.
 pub const DEPARTED_AT: &str = "uploads.departed_at";
 /// Maximum number of copies on removed peers that a record remembers.
-const MAX_DEPARTED: usize = 32;
+pub const MAX_DEPARTED: usize = 32;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
@@ -37,12 +40,25 @@ pub struct Sum {
 pub struct Sums {
     pub of_accounts: BTreeMap<u64, Sum>,
     pub of_peers: BTreeMap<PeerBytes, Sum>,
+    /// By account, the number of records that have only departed copies.
+    pub departed: BTreeMap<u64, u64>,
     /// The log index at which a copy has last ended that no pin has replaced. Not part of the state.
     pub withdrawn_at: u64,
 }
 
 impl Sums {
+    /// Whether one account or any has a record, even if all its copies have departed.
+    pub fn has_records(&self, account: Option<u64>) -> bool {
+        match account {
+            Some(account) => self.of_accounts.contains_key(&account) || self.departed.contains_key(&account),
+            None => !self.of_accounts.is_empty() || !self.departed.is_empty(),
+        }
+    }
+
     pub fn add(&mut self, record: &Reservation, index: u64) {
+        if record.copies.is_empty() {
+            *self.departed.entry(record.account).or_default() += 1;
+        }
         let new = Sum { complete_since: index, ..Sum::default() };
         for copy in &record.copies {
             let of_account = self.of_accounts.entry(record.account).or_insert(new);
@@ -55,6 +71,12 @@ impl Sums {
     }
 
     fn subtract(&mut self, record: &Reservation, index: u64) {
+        if let Some(count) = self.departed.get_mut(&record.account).filter(|_| record.copies.is_empty()) {
+            *count -= 1;
+            if *count == 0 {
+                self.departed.remove(&record.account);
+            }
+        }
         for copy in &record.copies {
             subtract(&mut self.of_accounts, &record.account, record, index);
             subtract(&mut self.of_peers, copy.peer_id(), record, index);
@@ -77,13 +99,15 @@ fn subtract<K: Ord>(sums: &mut BTreeMap<K, Sum>, key: &K, record: &Reservation, 
     }
 }
 
+pub type HoldOfPeer = (PeerBytes, u64);
+
 /// What must be written.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Changes {
     /// IDs of changed records.
     pub records: BTreeSet<u64>,
-    /// By peer and hold: why the peer must end the hold. [`UploadEnd::Reported`] deletes the row.
-    pub ended_holds: BTreeMap<(PeerBytes, u64), UploadEnd>,
+    /// Why the peer must end the hold. [`UploadEnd::Reported`] deletes the row.
+    pub ended_holds: BTreeMap<HoldOfPeer, UploadEnd>,
     /// In log order.
     pub pins: Vec<PinChange>,
 }
@@ -139,8 +163,7 @@ fn merge(view: &mut View, index: u64, new: &Reservation, max_copies: usize) {
     if let Some(old) = record(view, new.id) {
         merged.started_seconds = old.started_seconds;
         merged.size_bytes = new.size_bytes.max(old.size_bytes);
-        merged.expire_at_seconds =
-            if is_kept(&old) || is_kept(new) { 0 } else { new.expire_at_seconds.max(old.expire_at_seconds) };
+        merged.expire_at_seconds = later_expiry(new, &old);
         merged.departed = old.departed;
         merged.departed.retain(|gone| new.copies.iter().all(|copy| copy.hold != gone.hold));
         for mut copy in old.copies {
@@ -162,6 +185,10 @@ fn merge(view: &mut View, index: u64, new: &Reservation, max_copies: usize) {
     replace(view, index, Reservation { revision: index, ..merged });
 }
 
+pub fn later_expiry(one: &Reservation, other: &Reservation) -> i64 {
+    if is_kept(one) || is_kept(other) { 0 } else { one.expire_at_seconds.max(other.expire_at_seconds) }
+}
+
 fn end(view: &mut View, index: u64, order: &EndUpload) {
     if let Some(copy) = order.copy.as_ref().filter(|_| order.reason() == UploadEnd::Reported) {
         end_hold(view, copy, UploadEnd::Reported);
@@ -171,24 +198,23 @@ fn end(view: &mut View, index: u64, order: &EndUpload) {
     let is_meant = |copy: &mut UploadCopy| {
         order.copy.as_ref().is_none_or(|meant| meant.peer_id == copy.peer_id && meant.hold == copy.hold)
     };
+    let is_member = |copy: &UploadCopy| view.peers.member(copy.peer_id()).is_some();
+    let is_departure =
+        order.reason() == UploadEnd::Reported && order.copy.as_ref().is_some_and(|copy| !is_member(copy));
     let ended: Vec<UploadCopy> = record.copies.extract_if(.., is_meant).collect();
-    for copy in &ended {
-        end_hold(view, copy, order.reason());
-    }
-    if ended.is_empty() {
+    let forgotten: Vec<UploadCopy> = record.departed.extract_if(.., |copy| !is_departure && is_meant(copy)).collect();
+    if ended.is_empty() && forgotten.is_empty() {
         return;
     }
-    if order.copy.is_none() {
-        for copy in &record.departed {
-            end_hold(view, copy, order.reason());
-        }
+    // A departed copy knows its own expiry, which may be later than that of a restored record.
+    for copy in ended.iter().chain(forgotten.iter().filter(|_| order.reason() != UploadEnd::Expired)) {
+        end_hold(view, copy, order.reason());
     }
     // Such a copy has not ended on its disk, which must learn it if the whole upload ends before that disk returns.
-    let has_departed =
-        |copy: &UploadCopy| order.reason() == UploadEnd::Reported && view.peers.member(copy.peer_id()).is_none();
-    let departed = ended.into_iter().filter(has_departed).map(|copy| UploadCopy { parts: Vec::new(), ..copy });
-    record.departed.splice(..0, departed);
-    record.departed.truncate(MAX_DEPARTED);
+    if is_departure {
+        record.departed.splice(..0, ended);
+        record.departed.truncate(MAX_DEPARTED);
+    }
     replace(view, index, record);
     if order.reason() != UploadEnd::Replaced {
         Arc::make_mut(&mut view.unpinned_sums).withdrawn_at = index;
@@ -203,19 +229,22 @@ fn end_hold(view: &mut View, copy: &UploadCopy, reason: UploadEnd) {
     view.dirty.unpinned.ended_holds.insert((copy.peer_id().clone(), copy.hold), reason);
 }
 
-/// Deletes the record if it has no copies.
+/// Deletes the record if it has no copies, not even departed ones.
 fn replace(view: &mut View, index: u64, mut record: Reservation) {
     record.kept_bytes = record.size_bytes.saturating_mul(record.copies.len() as u64);
     let Reservation { id, account, .. } = record;
     let sums = Arc::make_mut(&mut view.unpinned_sums);
-    sums.add(&record, index);
-    if let Some(old) = view.unpinned.insert(id, Some(record).filter(|record| !record.copies.is_empty())).flatten() {
+    let record = Some(record).filter(|record| !record.copies.is_empty() || !record.departed.is_empty());
+    if let Some(record) = &record {
+        sums.add(record, index);
+    }
+    if let Some(old) = view.unpinned.insert(id, record).flatten() {
         sums.subtract(&old, index);
     }
     view.dirty.unpinned.records.insert(id);
 
     let mark = removal_mark(account);
-    if !sums.of_accounts.contains_key(&account) && view.settings.remove(&mark).is_some() {
+    if !sums.has_records(Some(account)) && view.settings.remove(&mark).is_some() {
         view.dirty.settings.insert(mark);
     }
 }
@@ -226,7 +255,7 @@ pub(super) fn remove_user(view: &mut View, user: &str) {
 }
 
 fn set_removed(view: &mut View, account: u64) {
-    if view.unpinned_sums.of_accounts.contains_key(&account) {
+    if view.unpinned_sums.has_records(Some(account)) {
         view.settings.insert(removal_mark(account), "true".to_owned());
         view.dirty.settings.insert(removal_mark(account));
     }
@@ -238,7 +267,7 @@ fn removal_mark(account: u64) -> String {
 
 /// Awaits a pin for the users who have records, and whose requests did not cover this much of it before.
 pub(super) fn await_new_requests(view: &mut View, index: u64, before: Option<&Pin>, pin: &Pin) {
-    if view.unpinned_sums.of_accounts.is_empty() {
+    if !view.unpinned_sums.has_records(None) {
         return;
     }
     let earlier = before.map(Requests::without_labels).unwrap_or_default();
@@ -248,7 +277,7 @@ pub(super) fn await_new_requests(view: &mut View, index: u64, before: Option<&Pi
             continue;
         }
         let account = account_of(&view.accounts, user);
-        if view.unpinned_sums.of_accounts.contains_key(&account) {
+        if view.unpinned_sums.has_records(Some(account)) {
             let pin = UploaderPin { account, user: user.to_owned(), cid: pin.cid.clone(), index, only_root: false };
             view.dirty.unpinned.pins.push(PinChange::Await(pin));
         }

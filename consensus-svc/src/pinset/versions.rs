@@ -109,6 +109,13 @@ pub fn settings_of_new_state() -> BTreeMap<String, String> {
     BTreeMap::from([(KEY.to_owned(), minor(WIRE_VERSION).to_string())])
 }
 
+/// Makes a state that takes data from `source` exclude the peers that `source` excludes.
+pub fn require_as(settings: &mut BTreeMap<String, String>, source: &BTreeMap<String, String>) {
+    if required(source) > required(settings) {
+        settings.insert(KEY.to_owned(), required(source).to_string());
+    }
+}
+
 /// Fails if the cluster uses features that only later releases have.
 pub fn check_settings(settings: &BTreeMap<String, String>) -> Result<(), String> {
     let needed = required(settings);
@@ -204,6 +211,15 @@ mod tests {
         let mut removed = table(&["1.2", "1.0"]);
         removed.rows.get_mut(&2).unwrap().set_state(types::peer::State::Removed);
         assert_eq!(check_members(&nothing, &removed, 2), Ok(()));
+    }
+
+    #[test]
+    fn a_state_with_data_of_two_others_requires_the_higher_version() {
+        let older = BTreeMap::from([(KEY.to_owned(), PREVIOUS_RELEASE.to_string())]);
+        for (mut settings, source) in [(older.clone(), settings_of_new_state()), (settings_of_new_state(), older)] {
+            require_as(&mut settings, &source);
+            assert_eq!(settings, settings_of_new_state());
+        }
     }
 
     #[test]

@@ -7,6 +7,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use pinfold_proto::consensus::ended_holds_reply::Ended;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types;
 
 use super::error::{Error, Failure, Result};
@@ -14,6 +16,7 @@ use super::log::Log;
 use super::record::LogId;
 use super::state::{Chunk, Facts, Meta, ScratchCopy, State};
 use super::{check_log_matches_state, sqlite};
+use crate::pinset::unpinned::HoldOfPeer;
 
 /// Total size of the entries to apply in one batch.
 const APPLY_BYTES: usize = 4 << 20;
@@ -117,6 +120,11 @@ impl OfflineState {
     /// Lists the records of uploads without a pin that follow the ID `after`. The list is empty if there are no further ones.
     pub async fn list_records(&self, after: Option<u64>) -> Result<Vec<types::Reservation>> {
         self.state.list_records_dry_run(after).await
+    }
+
+    /// Lists the holds that their peers have yet to end. The list is empty if none follows `after`.
+    pub async fn list_ended_holds(&self, after: HoldOfPeer) -> Result<Vec<(PeerBytes, Ended)>> {
+        self.state.list_ended_holds_dry_run(after).await
     }
 
     /// Rolls back the applied entries and closes the files.

@@ -15,7 +15,7 @@ use super::log::Log;
 use super::record::{LogId, Membership, Vote};
 use super::state::BulkWriter;
 use super::{LOG_FILE, sqlite};
-use crate::pinset::unpinned::Changes;
+use crate::pinset::unpinned::{Changes, HoldOfPeer};
 use crate::pinset::{PeerTable, View};
 
 /// Number of pins or pin objects to write in one transaction.
@@ -110,6 +110,23 @@ impl StateBuilder {
         self.writer.rows.put_removals(removals, accounts).await?;
         self.writer.rows.flush().await?;
         self.written(removals.len()).await
+    }
+
+    /// Returns those of these records of uploads without a pin that have been added.
+    pub async fn records(&mut self, ids: impl IntoIterator<Item = u64>) -> Result<Vec<types::Reservation>> {
+        if !self.writer.rows.has_upload_tables {
+            return Ok(Vec::new());
+        }
+        self.writer.rows.records(ids).await
+    }
+
+    /// Adds holds that their peers must end.
+    pub async fn put_cancelled_holds(&mut self, holds: Vec<HoldOfPeer>) -> Result<()> {
+        let ended_holds = holds.into_iter().map(|hold| (hold, types::UploadEnd::Cancelled)).collect();
+        let changes = Changes { ended_holds, ..Changes::default() };
+        self.writer.rows.write_unpinned(&changes, &View::default()).await?;
+        self.writer.rows.flush().await?;
+        self.written(changes.ended_holds.len()).await
     }
 
     /// Adds records of uploads without a pin. A record replaces an earlier one with the same ID.

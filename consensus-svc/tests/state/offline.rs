@@ -153,6 +153,21 @@ async fn an_import_with_an_invalid_line_changes_nothing() {
     assert_eq!((text.lines().count(), text.matches("\"hello\"").count()), (9, 0));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_over_a_damaged_state_warns_of_the_uploads_without_a_pin() {
+    let cluster = Cluster::new();
+    let peer = cluster.peer().await;
+    peer.write_folder();
+    let import = || ok(&peer, &["state", "import", "-f"], IPFS_CLUSTER_EXPORT);
+    import();
+    assert!(!import().contains("ctl uploads ls"));
+    std::fs::write(peer.path().join("raft/state.db"), [b'x'; 8192]).unwrap();
+
+    let output = import();
+
+    assert!(output.contains("ctl uploads ls"), "{output}");
+}
+
 /// After `state clean`, the peer can create or join a cluster. Each old state is kept, and the newest one is
 /// `raft.old.0`.
 // guarantees: F18, I2

@@ -6,6 +6,7 @@
 
 pub mod contents;
 mod edits;
+mod missing;
 mod previous;
 mod records;
 mod review;

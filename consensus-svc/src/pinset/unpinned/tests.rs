@@ -113,3 +113,19 @@ fn the_copy_of_a_removed_peer_ends_with_its_upload_unless_its_disk_has_returned(
         assert!(ended_holds(&view).contains(&(2, 20, expected)), "{:?}", ended_holds(&view));
     }
 }
+
+#[test]
+fn a_record_outlasts_its_last_peer_without_a_charge_until_it_is_cancelled() {
+    let mut view = View::default();
+    keep_on(&mut view, 1, &[copy(1, 10)], 0);
+    let order =
+        |copy, reason: UploadEnd| Change::End(EndUpload { id: ID, up_to_index: 0, copy, reason: reason.into() });
+
+    apply(&mut view, 2, order(Some(copy(1, 10)), UploadEnd::Reported));
+    assert_eq!((record(&view, ID).unwrap().departed, charged(&view)), (vec![copy(1, 10)], 0));
+    assert!(view.unpinned_sums.has_records(None));
+
+    apply(&mut view, 3, order(None, UploadEnd::Cancelled));
+    assert_eq!(ended_holds(&view), [(1, 10, UploadEnd::Cancelled)]);
+    assert!(record(&view, ID).is_none() && !view.unpinned_sums.has_records(None));
+}

@@ -274,15 +274,16 @@ pub async fn list(cluster: &Cluster, call: UnpinnedCall) -> Result<ReservationsR
     let mut bytes = 0;
     for mut record in cluster.state.records_after(account, call.after).await.map_err(unreadable)? {
         reply.next = Some(UploadPosition { started_seconds: record.started_seconds, id: record.id });
-        record.departed.clear();
         if call.peer_id.is_empty() {
+            record.departed.clear();
             record.has_more_roots |= record.roots.len() > LISTED_ROOTS;
             record.roots.truncate(LISTED_ROOTS);
             record.copies.iter_mut().for_each(|copy| copy.parts.clear());
         } else {
             record.copies.retain(|copy| copy.peer_id == call.peer_id);
         }
-        if !record.copies.is_empty() && !removed.contains(&record.account) {
+        let has_copies = !record.copies.is_empty() || !record.departed.is_empty();
+        if has_copies && !removed.contains(&record.account) {
             bytes += record.encoded_len();
             reply.reservations.push(record);
         }
@@ -298,8 +299,7 @@ pub async fn within(cluster: &Cluster, call: WithinCall) -> Result<WithinReply> 
     let index = cluster.read_index(Origin::Own).await?;
     cluster.wait_applied(index).await?;
     let account = call.user.as_deref().map(|user| account_of(&cluster.state.facts().accounts, user));
-    let sums = cluster.state.unpinned_sums();
-    if !account.map_or(!sums.of_accounts.is_empty(), |account| sums.of_accounts.contains_key(&account)) {
+    if !cluster.state.unpinned_sums().has_records(account) {
         return Ok(WithinReply { index, ..WithinReply::default() });
     }
     let search = covering::Search { dags: vec![(root, index)], account, ..covering::Search::default() };

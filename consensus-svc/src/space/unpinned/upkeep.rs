@@ -67,7 +67,7 @@ async fn end_due(cluster: &Cluster, term: u64) -> Result<()> {
     let state = &cluster.state;
     let facts = state.facts();
     let sums = state.unpinned_sums();
-    if sums.of_accounts.is_empty() {
+    if !sums.has_records(None) {
         return Ok(());
     }
     for account in removed_accounts(&facts.settings) {
@@ -93,7 +93,8 @@ async fn end_due(cluster: &Cluster, term: u64) -> Result<()> {
         // What is no longer charged must not be served for the retention time.
         let has_quota = |user: &str| account(&facts.accounts, user).is_some_and(|user| user.quota_bytes.is_some());
         let ends = records.iter().map(|record| {
-            let reason = if has_quota(&record.owner) { UploadEnd::Cancelled } else { UploadEnd::Expired };
+            let is_charged = has_quota(&record.owner) && !record.copies.is_empty();
+            let reason = if is_charged { UploadEnd::Cancelled } else { UploadEnd::Expired };
             ending(record.id, record.revision, reason)
         });
         commit(cluster, term, ends.collect(), 0).await?;
@@ -117,7 +118,9 @@ async fn forget_removed_peers(cluster: &Cluster, term: u64) -> Result<()> {
                 ends.push(ending_copy(copy.peer_id(), &hold, UploadEnd::Reported));
             }
         }
-        let is_lost = |record: &Reservation| is_kept(record) && record.copies.iter().all(|copy| is_gone(&copy));
+        let is_lost = |record: &Reservation| {
+            is_kept(record) && !record.copies.is_empty() && record.copies.iter().all(|copy| is_gone(&copy))
+        };
         if records.iter().any(is_lost) {
             tracing::warn!("uploads without a pin have left the cluster with a removed peer");
             let setting = Setting { key: DEPARTED_AT.to_owned(), value: Timestamp::now().seconds.to_string() };
@@ -169,7 +172,7 @@ async fn end_pinned(cluster: &Cluster, term: u64, awaited: &[UploaderPin], unsto
     let Some(UploaderPin { account, user, .. }) = awaited.first() else { return Ok(true) };
     // A record that changes after the pins were read may belong to an upload that has followed their removal.
     let index = cluster.state.applied_index();
-    let has_records = cluster.state.unpinned_sums().of_accounts.contains_key(account);
+    let has_records = cluster.state.unpinned_sums().has_records(Some(*account));
     let mut awaited_at: HashMap<CidBytes, u64> = awaited.iter().map(|pin| (pin.cid().clone(), 0)).collect();
     awaited_at.extend(awaited.iter().filter(|pin| !pin.only_root).map(|pin| (pin.cid().clone(), pin.index)));
     let cids: Vec<CidBytes> = awaited_at.keys().cloned().collect();

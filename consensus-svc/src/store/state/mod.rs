@@ -50,6 +50,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use pinfold_proto::consensus::ended_holds_reply::Ended;
+use pinfold_proto::ids::PeerBytes;
 use pinfold_proto::types;
 use sqlx::Connection as _;
 use sqlx::sqlite::SqliteConnection;
@@ -67,7 +69,7 @@ use crate::pinset::names::Names;
 use crate::pinset::privacy;
 use crate::pinset::reservations::Reservations;
 use crate::pinset::tally::Tallies;
-use crate::pinset::unpinned::Sums;
+use crate::pinset::unpinned::{HoldOfPeer, Sums};
 use crate::pinset::{Outcome, PeerTable, View};
 pub use bulk_writer::BulkWriter;
 pub use files::{INITIAL as INITIAL_FILE, Replaced, replace};
@@ -366,6 +368,12 @@ impl State {
     pub(super) async fn list_records_dry_run(&self, after: Option<u64>) -> Result<Vec<types::Reservation>> {
         let (done, listed) = oneshot::channel();
         self.send(Op::ListRecords { after, done }).await?;
+        listed.await.map_err(|_| self.closed())?
+    }
+
+    pub(super) async fn list_ended_holds_dry_run(&self, after: HoldOfPeer) -> Result<Vec<(PeerBytes, Ended)>> {
+        let (done, listed) = oneshot::channel();
+        self.send(Op::ListEndedHolds { after, done }).await?;
         listed.await.map_err(|_| self.closed())?
     }
 

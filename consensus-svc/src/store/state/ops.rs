@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use pinfold_proto::ids::CidBytes;
+use pinfold_proto::consensus::ended_holds_reply::Ended;
+use pinfold_proto::ids::{CidBytes, PeerBytes};
 use pinfold_proto::{storage, types};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{Chunk, Meta};
+use crate::pinset::unpinned::HoldOfPeer;
 use crate::pinset::{self, Outcome};
 use crate::store::error::Result;
 use crate::store::record::{Payload, Record};
@@ -66,6 +68,11 @@ pub enum Op {
     ListRecords {
         after: Option<u64>,
         done: oneshot::Sender<Result<Vec<types::Reservation>>>,
+    },
+    /// Like `List`, for the holds that their peers must end.
+    ListEndedHolds {
+        after: HoldOfPeer,
+        done: oneshot::Sender<Result<Vec<(PeerBytes, Ended)>>>,
     },
     /// Adds the next pins to the census.
     Count {

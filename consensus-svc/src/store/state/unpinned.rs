@@ -20,7 +20,7 @@ use sqlx::{Arguments as _, Sqlite};
 use super::State;
 use super::rows::{Rows, decode, value};
 use crate::pinset::View;
-use crate::pinset::unpinned::{Changes, PinChange, Sums};
+use crate::pinset::unpinned::{Changes, HoldOfPeer, PinChange, Sums};
 use crate::store::checksum;
 use crate::store::error::{Error, Result};
 use crate::store::sqlite::field;
@@ -78,15 +78,28 @@ pub async fn load_sums(connection: &mut SqliteConnection) -> Result<Sums> {
 impl Rows {
     pub async fn load_unpinned(&mut self, view: &mut View, ids: BTreeSet<u64>) -> Result<()> {
         view.unpinned.extend(ids.iter().map(|id| (*id, None)));
-        if ids.is_empty() || view.unpinned_sums.of_accounts.is_empty() {
+        if ids.is_empty() || !view.unpinned_sums.has_records(None) {
             return Ok(());
         }
-        let rows = sqlx::query(BY_ID).bind(list(ids)).fetch_all(&mut self.connection).await;
-        for row in rows.map_err(Error::sqlite(LOADING))? {
-            let record: Reservation = message_in(&row)?;
-            view.unpinned.insert(record.id, Some(record));
-        }
+        view.unpinned.extend(self.records(ids).await?.into_iter().map(|record| (record.id, Some(record))));
         Ok(())
+    }
+
+    /// Returns those of the records that exist. The tables must exist.
+    pub async fn records(&mut self, ids: impl IntoIterator<Item = u64>) -> Result<Vec<Reservation>> {
+        let rows = sqlx::query(BY_ID).bind(list(ids)).fetch_all(&mut self.connection).await;
+        rows.map_err(Error::sqlite(LOADING))?.iter().map(message_in).collect()
+    }
+
+    /// Returns a page of the holds that their peers must end, in the order of peer and hold.
+    pub async fn ended_holds_after(&mut self, after: HoldOfPeer) -> Result<Vec<(PeerBytes, Ended)>> {
+        if !has_tables(&mut self.connection).await? {
+            return Ok(Vec::new());
+        }
+        let sql = "SELECT v, sum, peer FROM ended_holds WHERE (peer, hold) > (?, ?) ORDER BY peer, hold LIMIT +?";
+        let query = sqlx::query(sql).bind(after.0.to_vec()).bind(after.1.cast_signed()).bind(PAGE as i64);
+        let rows = query.fetch_all(&mut self.connection).await.map_err(Error::sqlite(LOADING))?;
+        rows.iter().map(|row| Ok((field::<Vec<u8>>(row, 2)?.into(), message_in(row)?))).collect()
     }
 
     /// Returns a page of the records that follow the one with the ID `after`.

@@ -86,6 +86,10 @@ impl Writer {
                     let result = self.rows.records_by_id(after).await;
                     self.answer(done, result)
                 }
+                Op::ListEndedHolds { after, done } => {
+                    let result = self.rows.ended_holds_after(after).await;
+                    self.answer(done, result)
+                }
                 Op::Count { done } => {
                     let result = self.count_next_pins().await;
                     self.answer(done, result)

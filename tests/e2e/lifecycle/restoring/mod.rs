@@ -220,10 +220,14 @@ async fn with_unlisted_private(cluster: &TestCluster) -> Vec<Vec<u8>> {
 
 /// Restores a pinset on the first peer, and lets the second one rejoin.
 async fn restore_and_rejoin(cluster: &TestCluster, backup: &str) {
-    let second = cluster.peer(1);
     cluster.settle().await;
-    second.stop().await;
+    cluster.peer(1).stop().await;
     restore_pinset(cluster, backup).await;
+    rejoin_second(cluster).await;
+}
+
+async fn rejoin_second(cluster: &TestCluster) {
+    let second = cluster.peer(1);
     ctl_prints(&second.folder, &["rejoin", "--force", &invite(cluster, &[]).await]).await;
     second.resume().await;
     wait_until_ready(&second.folder).await;

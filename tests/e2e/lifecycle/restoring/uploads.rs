@@ -4,8 +4,8 @@ use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::stored;
 
-use super::{lose_machine, remove_index, restore_and_start, save_pinset};
-use crate::lifecycle::{ctl_prints, start};
+use super::{change_state, lose_machine, rejoin_second, remove_index, restore_and_start, save_pinset};
+use crate::lifecycle::{Machine, copy_folder, ctl_prints, invite, start};
 use crate::privacy::{add, assert_hidden, is_served};
 
 async fn is_listed(cluster: &TestCluster, cid: &str) -> bool {
@@ -100,4 +100,66 @@ async fn an_upload_stays_ended_after_the_restore_of_an_older_backup_and_then_of_
     restore_and_start(&cluster, &newer).await;
 
     assert!(!is_listed(&cluster, &ended).await);
+}
+
+const ON_SECOND: [&str; 3] = ["--no-pin", "--replication=1", "--allocations=peer1"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_rejoins_without_its_index_gets_its_uploads_back() {
+    let cluster = start(2).await;
+    let public = add(&cluster, &[1, 2], &ON_SECOND).await;
+    let private = add(&cluster, &[3, 4], &[&ON_SECOND[..], &["--private"]].concat()).await;
+    let backup = save_pinset(&cluster).await;
+    cluster.peer(1).stop().await;
+    remove_index(&cluster.peer(1).folder);
+    lose_machine(&cluster).await;
+    restore_and_start(&cluster, &backup).await;
+    assert!(!is_listed(&cluster, &public).await);
+
+    rejoin_second(&cluster).await;
+
+    eventually("the records", || async { is_listed(&cluster, &public).await && is_listed(&cluster, &private).await })
+        .await;
+    assert_hidden(&cluster, &[private]).await;
+    ctl_prints(&cluster.peer(1).folder, &["disks", "drop-inherited"]).await;
+    cluster.ctl_prints(0, &["ipfs", "gc"]).await;
+    assert_eq!(stored::intact(cluster.peer(1), &[1, 2, 3, 4]), [1, 2, 3, 4]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_gets_the_uploads_of_a_disk_without_its_index() {
+    let cluster = start(3).await;
+    let upload = add(&cluster, &[1, 2], &ON_SECOND).await;
+    cluster.peer(1).kill().await;
+    cluster.leader(&[0, 2]).await;
+    remove_index(&cluster.peer(1).folder);
+    let disk = cluster.peer(1).folder.with_file_name("old-disk");
+    copy_folder(&cluster.peer(1).folder.join("ipfs"), &disk);
+    cluster.ctl_prints(0, &["peers", "rm", "--force", "peer1"]).await;
+    eventually("the departure", || async { !is_listed(&cluster, &upload).await }).await;
+
+    let new = Machine::init(&["--join", &invite(&cluster, &[]).await, "--data", disk.to_str().unwrap()]).await;
+    let _running = new.start();
+
+    eventually("the record", || is_listed(&cluster, &upload)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_that_was_cancelled_while_its_peer_was_down_stays_ended_after_a_recovery() {
+    let cluster = start(3).await;
+    let cancelled = add(&cluster, &[1, 2], &ON_SECOND).await;
+    let record = cluster.ctl_json(0, &["uploads", "ls"]).await;
+    let other = add(&cluster, &[3, 4], &ON_SECOND).await;
+    cluster.peer(1).stop().await;
+    cluster.leader(&[0, 2]).await;
+    cluster.ctl_prints(0, &["uploads", "rm", record["id"].as_str().unwrap()]).await;
+    assert!(!is_listed(&cluster, &cancelled).await);
+    cluster.peer(2).stop().await;
+    cluster.peer(0).stop().await;
+    change_state(&cluster, &["recover", "--force"]).await;
+
+    rejoin_second(&cluster).await;
+
+    eventually("the other record", || is_listed(&cluster, &other)).await;
+    assert!(!is_listed(&cluster, &cancelled).await);
 }

@@ -1,0 +1,104 @@
+//! Handles the holds that only their records know. Such a hold has been lost with the index, or else has ended since the
+//! state was saved.
+
+use std::collections::HashSet;
+
+use ipfs_node::{EmbeddedNode, Hold, Stage};
+use pinfold_common::Cid;
+use pinfold_common::ids::cid_from_bytes;
+use pinfold_common::model::pin::{PinMode, Privacy};
+use pinfold_common::time::Timestamp;
+use pinfold_proto::consensus::{HoldOfUpload, ReportHoldsCall};
+use pinfold_proto::types::{Reservation, UploadCopy};
+
+use super::Holds;
+use super::records::GATEWAY_SECONDS;
+use crate::error::Result;
+use crate::hold_table::with_record;
+use crate::tracker::rescued::has_all_blocks;
+
+impl Holds {
+    /// Each record has the copy of this peer, if there is one, and all departed copies.
+    pub(super) async fn compare_listed(&self, mut records: Vec<Reservation>, has_all_holds: bool) -> Result<()> {
+        let listed: Vec<u64> = records.iter().flat_map(all_copies).map(|copy| copy.hold).collect();
+        let known: HashSet<u64> = self.table.get(&listed).await?.into_iter().map(|hold| hold.id).collect();
+        let is_missing = |copy: &UploadCopy| !known.contains(&copy.hold);
+
+        if let Some(node) = self.table.embedded().filter(|_| !has_all_holds) {
+            let has_inherited = node.store().keeps_inherited().await?;
+            records.retain(|record| record.copies.iter().any(is_missing) || all_copies(record).all(is_missing));
+            let restoring = records.iter().map(|record| self.restore(node, record, has_inherited));
+            return futures::future::try_join_all(restoring).await.map(drop);
+        }
+
+        let own = self.own.to_bytes();
+        let mut ended = Vec::new();
+        for record in &records {
+            let missing = all_copies(record).filter(|copy| copy.peer_id == own && is_missing(copy));
+            ended.extend(missing.map(|copy| HoldOfUpload { hold: copy.hold, upload: record.id }));
+        }
+        if !ended.is_empty() {
+            self.report(ReportHoldsCall { ended, ..Default::default() }).await?;
+        }
+        Ok(())
+    }
+
+    async fn restore(&self, node: &EmbeddedNode, record: &Reservation, has_inherited: bool) -> Result<()> {
+        if let Some(copy) = record.copies.first() {
+            return self.save_again(node, record, copy, Stage::Recorded).await;
+        }
+        let own = self.own.to_bytes();
+        let (mut candidates, foreign): (Vec<_>, Vec<_>) = record.departed.iter().partition(|copy| copy.peer_id == own);
+        if has_inherited {
+            candidates.extend(foreign);
+        }
+        for copy in candidates {
+            // The disks of another peer may still return, and have more of the upload than these.
+            let must_be_whole = copy.peer_id != own && record.is_closed;
+            if is_on_disks(node, &tops_of(record, copy), must_be_whole).await? {
+                return self.save_again(node, record, copy, Stage::Unconfirmed).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn save_again(
+        &self,
+        node: &EmbeddedNode,
+        record: &Reservation,
+        copy: &UploadCopy,
+        stage: Stage,
+    ) -> Result<()> {
+        // No gateway waits for it, so it can be claimed at once.
+        let age = (Timestamp::now().seconds - record.started_seconds).max(GATEWAY_SECONDS);
+        let is_closed = record.is_closed || !copy.parts.is_empty();
+        let hold = Hold { id: copy.hold, since: self.table.now() - age, is_closed, ..Hold::default() };
+        let own_part = Reservation { copies: vec![copy.clone()], departed: Vec::new(), ..record.clone() };
+        let hold = with_record(hold, &own_part, stage);
+        node.store().save_hold(hold, &tops_of(record, copy), Privacy::of(record.private), None).await?;
+        Ok(())
+    }
+}
+
+fn all_copies(record: &Reservation) -> impl Iterator<Item = &UploadCopy> {
+    record.copies.iter().chain(&record.departed)
+}
+
+/// The CIDs whose DAGs a copy keeps.
+fn tops_of(record: &Reservation, copy: &UploadCopy) -> Vec<Cid> {
+    let tops = if copy.parts.is_empty() { &record.roots } else { &copy.parts };
+    tops.iter().filter_map(|top| cid_from_bytes(top).ok()).collect()
+}
+
+/// Unless the DAGs must be whole, one of their top blocks is enough.
+async fn is_on_disks(node: &EmbeddedNode, tops: &[Cid], must_be_whole: bool) -> Result<bool> {
+    for top in tops {
+        if must_be_whole && !has_all_blocks(node, *top, PinMode::Recursive).await {
+            return Ok(false);
+        }
+        if !must_be_whole && node.get_block_local(top).await?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(must_be_whole)
+}
