@@ -100,7 +100,7 @@ impl Model {
             Operation::BackUpPinset => self.pinset_backup = Some(Box::new(self.clone())),
             Operation::RestorePinset => self.restore_pinset(),
             Operation::TakeAway => self.away = Some(step.peer),
-            Operation::Rejoin => self.away = None,
+            Operation::Rejoin => self.rejoin(),
             Operation::AwaitCleanup => self.garbage.append(&mut self.failed),
             Operation::Rebuild => self.rebuild(),
             Operation::AddPartly { .. }
@@ -379,6 +379,13 @@ impl Model {
             }
             self.garbage.clone_from(&self.rescued);
             self.failed.clear();
+        }
+    }
+
+    fn rejoin(&mut self) {
+        self.away = None;
+        if self.setup.rejoins_without_index {
+            self.rebuild();
         }
     }
 

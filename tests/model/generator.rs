@@ -82,6 +82,7 @@ pub fn history(seed: u64) -> History {
         disk_bytes: None,
         is_retention_short: seed % 7 >= 4,
         is_bob_private: seed % 11 % 2 == 1,
+        rejoins_without_index: seed % 13 >= 7,
     };
     let mut rng = StdRng::seed_from_u64(seed);
     if seed % 5 >= 3 {

@@ -20,6 +20,8 @@ pub struct Setup {
     pub is_retention_short: bool,
     /// Whether everything of Bob is private unless a request says otherwise.
     pub is_bob_private: bool,
+    /// Whether a peer that rejoins has to rebuild its index.
+    pub rejoins_without_index: bool,
 }
 
 #[derive(Clone, Copy, Debug)]

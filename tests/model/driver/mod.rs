@@ -408,6 +408,9 @@ impl Driver {
         let invitation =
             printed.split_whitespace().find(|word| word.starts_with("pinfold-invite-")).expect("an invitation");
         self.run_ctl(&format!("--config {} rejoin --force {invitation}", folder(away))).await?;
+        if self.setup.rejoins_without_index {
+            self.damage_index(away);
+        }
         self.restart(away).await;
         self.settle_with_approval().await;
         Ok(())
@@ -425,8 +428,7 @@ impl Driver {
     async fn fail(&mut self, peer: usize, operation: Operation) {
         self.cluster.peer(peer).kill().await;
         if operation == Operation::Rebuild {
-            // The node leaves this mark when it finds damage. Real damage could also cost the small blocks.
-            std::fs::write(self.cluster.peer(peer).folder.join("ipfs/store.db.is-damaged"), "").expect("the mark");
+            self.damage_index(peer);
         }
         if operation == Operation::TakeAway {
             self.away = self.cluster.peer(peer).peer_id.to_string();
@@ -434,6 +436,11 @@ impl Driver {
         } else {
             self.bring_back(peer).await;
         }
+    }
+
+    /// The node leaves this mark when it finds damage. Real damage could also cost the small blocks.
+    fn damage_index(&self, peer: usize) {
+        std::fs::write(self.cluster.peer(peer).folder.join("ipfs/store.db.is-damaged"), "").expect("the mark");
     }
 
     pub async fn bring_back(&mut self, peer: usize) {
