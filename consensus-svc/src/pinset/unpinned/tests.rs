@@ -87,8 +87,9 @@ fn a_removed_account_is_marked_until_its_last_record_has_ended() {
     keep_on(&mut view, 1, &[copy(1, 10), copy(2, 20)], 0);
     remove_user(&mut view, "");
 
-    for (gone, marks) in [(copy(1, 10), 1), (copy(2, 20), 0)] {
-        let order = EndUpload { id: ID, up_to_index: 0, copy: Some(gone), reason: UploadEnd::Reported.into() };
+    let departure = |gone| (Some(gone), UploadEnd::Reported, 1);
+    for (copy, reason, marks) in [departure(copy(1, 10)), departure(copy(2, 20)), (None, UploadEnd::Cancelled, 0)] {
+        let order = EndUpload { id: ID, up_to_index: 0, copy, reason: reason.into() };
         apply(&mut view, 2, Change::End(order));
         assert_eq!(removed_accounts(&view.settings).len(), marks);
     }
