@@ -47,6 +47,10 @@ impl Holds {
 
         let log = self.tracker.store.cursor().map(|cursor| log_name(&cursor));
         let is_converting = self.table.embedded().is_some_and(|node| node.store().adoption().is_some());
+        // The disk that is being read may have further uploads.
+        if is_converting {
+            progress.compared_log = None;
+        }
         if let Some(name) = log.as_ref().filter(|_| log != progress.compared_log && !is_converting) {
             self.compare_all(name).await?;
             progress.compared_log = log;
@@ -71,6 +75,12 @@ impl Holds {
                 call("list the ended uploads", CALL_DEADLINE, self.space().ended_holds(EndedHoldsCall {})).await?;
             if std::mem::replace(&mut progress.withdrawn_at, reply.withdrawn_at) != reply.withdrawn_at {
                 self.tracker.node.forget_fetched_blocks();
+                // The earlier peer of the disks may have been removed only now.
+                if let Some(node) = self.table.embedded()
+                    && node.store().keeps_inherited().await?
+                {
+                    progress.compared_log = None;
+                }
             }
             if reply.holds.is_empty() {
                 return Ok(reply.has_records);

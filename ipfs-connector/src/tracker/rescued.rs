@@ -38,8 +38,15 @@ impl RescuedCopies {
             return Ok(false);
         }
         let walk = self.0.get(&(cid, mode)).unwrap_or_else(|| {
-            let node = node.clone();
-            let walking = tokio::spawn(async move { has_all_blocks(&node, cid, mode).await });
+            let mut events = node.verify(cid, mode, Check::Presence);
+            let walking = tokio::spawn(async move {
+                while let Some(Ok(event)) = events.next().await {
+                    if let VerifyEvent::Done(findings) = event {
+                        return findings.first_missing.is_none();
+                    }
+                }
+                false
+            });
             walking.map(|ended| ended.unwrap_or(false)).boxed().shared()
         });
         let Ok(is_complete) = tokio::time::timeout(ANSWER_DEADLINE, walk.clone()).await else {
@@ -52,15 +59,4 @@ impl RescuedCopies {
         }
         Ok(is_complete)
     }
-}
-
-/// Walks a DAG on the disks, whether or not anything keeps it.
-pub async fn has_all_blocks(node: &EmbeddedNode, cid: Cid, mode: PinMode) -> bool {
-    let mut events = node.verify(cid, mode, Check::Presence);
-    while let Some(Ok(event)) = events.next().await {
-        if let VerifyEvent::Done(findings) = event {
-            return findings.first_missing.is_none();
-        }
-    }
-    false
 }

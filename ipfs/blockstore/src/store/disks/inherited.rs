@@ -17,6 +17,11 @@ pub(super) const INHERITED: &str = "inherited";
 /// The key of the cluster that has used the disks before their index was lost, until another cluster uses them.
 const CLUSTER_OF_DISKS: &str = "cluster_of_disks";
 
+/// The key that is 1 if a disk has come from this peer without its index.
+fn mark_of(peer: &str) -> String {
+    format!("disk_of:{peer}")
+}
+
 /// 0 if a label names no cluster.
 fn number_of(cluster: &str) -> i64 {
     u64::from_str_radix(cluster, 16).unwrap_or(0).cast_signed()
@@ -28,7 +33,11 @@ impl Shared {
         if self.disks.by_id(label.disk).is_some() || self.options.is_read_only {
             return Ok(());
         }
-        if label.has_inherited || (label.store != 0 && label.peer != self.options.peer) {
+        let is_foreign = label.store != 0 && label.peer != self.options.peer;
+        if is_foreign {
+            set(&mut *self.database.writer.acquire().await?, &mark_of(&label.peer), 1).await?;
+        }
+        if label.has_inherited || is_foreign {
             return self.set_inherited(true).await;
         }
         if label.store == 0 || label.cluster.is_empty() {
@@ -70,6 +79,11 @@ impl Store {
     pub async fn keeps_inherited(&self) -> Result<bool> {
         let work = async { self.shared.keeps_inherited(&mut *self.shared.database.readers.acquire().await?).await };
         self.shared.run("look for garbage", work).await
+    }
+
+    /// Whether a disk has come from this other peer without its index.
+    pub async fn has_disk_of(&self, peer: &str) -> Result<bool> {
+        Ok(self.mark(&mark_of(peer)).await? != 0)
     }
 
     /// Lets the inherited blocks go like those of a rebuild.

@@ -316,7 +316,9 @@ async fn inherited_blocks_outlast_a_pin_and_a_rebuild_until_they_are_dropped() {
         store.set_cluster("cluster").await.unwrap();
         store
     };
-    rebuild().await.close().await;
+    let store = rebuild().await;
+    assert!(store.has_disk_of("own").await.unwrap() && !store.has_disk_of("stranger").await.unwrap());
+    store.close().await;
     let store = rebuild().await;
     store.set_reclaiming(true);
     fetch(&store, &blocks[0]).await;
