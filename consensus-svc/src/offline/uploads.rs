@@ -4,11 +4,11 @@
 //! uploads from being collected. A peer that has its index reports those that have ended in the meantime.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem::take;
 
 use pinfold_common::model::reservation::is_for_edit;
-use pinfold_proto::types::{Reservation, UploadEnd};
+use pinfold_proto::types::{Reservation, UploadCopy};
 
 use crate::error::Result;
 use crate::folder::state_folder::{StateFolder, has_data};
@@ -19,7 +19,20 @@ use crate::store::{InitialState, OfflineState, StateBuilder};
 /// The setting with the earlier clusters whose records a state has taken, each as `<ID>:<log index>`.
 const SOURCES: &str = "upload_sources";
 
-pub async fn copy(state: &OfflineState, initial: &mut InitialState, builder: &mut StateBuilder) -> Result<()> {
+pub async fn copy(states: &[&OfflineState], initial: &mut InitialState, builder: &mut StateBuilder) -> Result<()> {
+    let mut ended = HashSet::new();
+    for state in states {
+        add_sources(state, initial);
+        versions::require_as(&mut initial.settings, &state.facts().settings);
+        copy_ended_holds(state, &mut ended, builder).await?;
+    }
+    for state in states {
+        copy_records(state, &ended, initial, builder).await?;
+    }
+    Ok(())
+}
+
+fn add_sources(state: &OfflineState, initial: &mut InitialState) {
     let mut sources = sources_in(&initial.settings);
     for (cluster, index) in sources_of(state) {
         let known = sources.entry(cluster).or_default();
@@ -27,19 +40,43 @@ pub async fn copy(state: &OfflineState, initial: &mut InitialState, builder: &mu
     }
     let listed: Vec<String> = sources.iter().map(|(cluster, index)| format!("{cluster}:{index}")).collect();
     initial.settings.insert(SOURCES.to_owned(), listed.join(","));
-    versions::require_as(&mut initial.settings, &state.facts().settings);
-
-    copy_records(state, initial, builder).await?;
-    copy_cancellations(state, builder).await
 }
 
-async fn copy_records(state: &OfflineState, initial: &InitialState, builder: &mut StateBuilder) -> Result<()> {
+/// A peer that was down must not bring back an upload that has ended.
+async fn copy_ended_holds(
+    state: &OfflineState,
+    copied: &mut HashSet<HoldOfPeer>,
+    builder: &mut StateBuilder,
+) -> Result<()> {
+    let mut after = HoldOfPeer::default();
+    loop {
+        let holds = state.list_ended_holds(after).await?;
+        let Some((peer, last)) = holds.last() else { return Ok(()) };
+        after = (peer.clone(), last.hold);
+        let holds: BTreeMap<_, _> =
+            holds.into_iter().map(|(peer, ended)| ((peer, ended.hold), ended.reason())).collect();
+        copied.extend(holds.keys().cloned());
+        builder.put_ended_holds(holds).await?;
+    }
+}
+
+async fn copy_records(
+    state: &OfflineState,
+    ended: &HashSet<HoldOfPeer>,
+    initial: &InitialState,
+    builder: &mut StateBuilder,
+) -> Result<()> {
+    let is_left = |copy: &UploadCopy| !ended.contains(&(copy.peer_id().clone(), copy.hold));
     let mut after = None;
     loop {
         let mut records = state.list_records(after).await?;
         let Some(last) = records.last() else { return Ok(()) };
         after = Some(last.id);
-        records.retain(|record| !is_for_edit(record));
+        records.retain_mut(|record| {
+            record.copies.retain(is_left);
+            record.departed.retain(is_left);
+            !is_for_edit(record) && (!record.copies.is_empty() || !record.departed.is_empty())
+        });
 
         let earlier = builder.records(records.iter().map(|record| record.id)).await?;
         let mut earlier: HashMap<u64, Reservation> = earlier.into_iter().map(|record| (record.id, record)).collect();
@@ -51,21 +88,8 @@ async fn copy_records(state: &OfflineState, initial: &InitialState, builder: &mu
     }
 }
 
-/// A peer that was down must not bring a cancelled upload back. The other reasons to end a hold, such as a pin that has
-/// replaced it, may not hold in the new state.
-async fn copy_cancellations(state: &OfflineState, builder: &mut StateBuilder) -> Result<()> {
-    let mut after = HoldOfPeer::default();
-    loop {
-        let mut holds = state.list_ended_holds(after).await?;
-        let Some((peer, last)) = holds.last() else { return Ok(()) };
-        after = (peer.clone(), last.hold);
-        holds.retain(|(_, ended)| ended.reason() == UploadEnd::Cancelled);
-        builder.put_cancelled_holds(holds.into_iter().map(|(peer, ended)| (peer, ended.hold)).collect()).await?;
-    }
-}
-
-/// Copies from the state that is about to be replaced, if it can be read. The records of `backup` count only if that state
-/// cannot tell which of them have ended.
+/// Copies from the state that is about to be replaced, if it can be read, and from `backup`. If one of them is known to be
+/// the later one, only that counts, because it tells which records have ended.
 pub async fn copy_present(
     folder: &StateFolder,
     backup: Option<&OfflineState>,
@@ -81,25 +105,22 @@ pub async fn copy_present(
             ),
         }
     }
-    let needed = backup.filter(|backup| !present.as_ref().is_some_and(|present| is_later(present, backup)));
-
-    let copying = async {
-        for state in needed.into_iter().chain(&present) {
-            copy(state, initial, builder).await?;
-        }
-        Ok(())
+    let states = match (backup, &present) {
+        (Some(backup), Some(present)) if is_later(present, backup) => vec![present],
+        (Some(backup), Some(present)) if is_later(backup, present) => vec![backup],
+        (backup, present) => backup.into_iter().chain(present).collect(),
     };
-    let copied = copying.await;
+    let copied = copy(&states, initial, builder).await;
     if let Some(present) = present {
         present.close().await;
     }
     copied
 }
 
-/// Whether the records of `present` come from the cluster of `backup`, at its time or later.
-fn is_later(present: &OfflineState, backup: &OfflineState) -> bool {
-    let (cluster, index) = position_of(backup);
-    sources_of(present).get(&cluster).is_some_and(|known| *known >= index)
+/// Whether the records of `state` come from the cluster of `other`, at its time or later.
+fn is_later(state: &OfflineState, other: &OfflineState) -> bool {
+    let (cluster, index) = position_of(other);
+    sources_of(state).get(&cluster).is_some_and(|known| *known >= index)
 }
 
 fn position_of(state: &OfflineState) -> (String, u64) {
@@ -127,6 +148,7 @@ fn carried(mut record: Reservation, other: Option<Reservation>, initial: &Initia
     let mut all = [take(&mut record.copies), take(&mut record.departed)].concat();
     if let Some(other) = other {
         record.expire_at_seconds = later_expiry(&record, &other);
+        record.private |= other.private;
         all.extend([other.copies, other.departed].concat());
     }
     // The later hold of a peer stays.

@@ -151,11 +151,25 @@ pub(super) fn change(view: &mut View, index: u64, command: &ChangeUploads) -> Ou
 
 /// The new copies replace earlier ones, so that a repeated upload costs nothing, wherever it has gone.
 fn keep(view: &mut View, index: u64, new: &Reservation) {
+    // Each copy has a privacy of its own, so no public one may stay.
+    if new.private && record(view, new.id).is_some_and(|old| !old.private) {
+        make_private(view, index, new);
+    }
     let earlier = record(view, new.id).map_or(0, |record| record.copies.len());
     merge(view, index, new, earlier.max(new.copies.len()));
     if new.account != account_of(&view.accounts, &new.owner) {
         set_removed(view, new.account);
     }
+}
+
+/// Gives a public record the private copies of `new`, and ends its own.
+fn make_private(view: &mut View, index: u64, new: &Reservation) {
+    let Some(old) = record(view, new.id) else { return };
+    for copy in old.copies.iter().chain(&old.departed).filter(|copy| new.copies.iter().all(|own| own.hold != copy.hold))
+    {
+        end_hold(view, copy, UploadEnd::Replaced);
+    }
+    replace(view, index, Reservation { copies: new.copies.clone(), departed: Vec::new(), private: true, ..old });
 }
 
 fn merge(view: &mut View, index: u64, new: &Reservation, max_copies: usize) {
@@ -174,6 +188,7 @@ fn merge(view: &mut View, index: u64, new: &Reservation, max_copies: usize) {
                 Some(other) if other.hold < copy.hold => std::mem::swap(other, &mut copy),
                 Some(_) => {}
                 None if has_room => {
+                    merged.private &= old.private;
                     merged.copies.push(copy);
                     continue;
                 }

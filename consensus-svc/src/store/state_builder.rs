@@ -121,8 +121,7 @@ impl StateBuilder {
     }
 
     /// Adds holds that their peers must end.
-    pub async fn put_cancelled_holds(&mut self, holds: Vec<HoldOfPeer>) -> Result<()> {
-        let ended_holds = holds.into_iter().map(|hold| (hold, types::UploadEnd::Cancelled)).collect();
+    pub async fn put_ended_holds(&mut self, ended_holds: BTreeMap<HoldOfPeer, types::UploadEnd>) -> Result<()> {
         let changes = Changes { ended_holds, ..Changes::default() };
         self.writer.rows.write_unpinned(&changes, &View::default()).await?;
         self.writer.rows.flush().await?;

@@ -130,3 +130,19 @@ fn a_record_outlasts_its_last_peer_without_a_charge_until_it_is_cancelled() {
     assert_eq!(ended_holds(&view), [(1, 10, UploadEnd::Cancelled)]);
     assert!(record(&view, ID).is_none() && !view.unpinned_sums.has_records(None));
 }
+
+#[test]
+fn a_private_repetition_ends_all_public_copies() {
+    let mut view = View::default();
+    keep_on(&mut view, 1, &[copy(1, 10), copy(2, 20), copy(3, 30)], 0);
+    let departure = EndUpload { id: ID, up_to_index: 0, copy: Some(copy(3, 30)), reason: UploadEnd::Reported.into() };
+    apply(&mut view, 2, Change::End(departure));
+    let private = Reservation { private: true, ..upload(&view, &[copy(1, 11)], 3600) };
+
+    apply(&mut view, 3, Change::Keep(private));
+
+    let record = record(&view, ID).unwrap();
+    assert!(record.private && is_kept(&record) && record.departed.is_empty());
+    assert_eq!((record.copies, charged(&view)), (vec![copy(1, 11)], 100));
+    assert_eq!(ended_holds(&view), [(1, 10), (2, 20), (3, 30)].map(|(peer, hold)| (peer, hold, UploadEnd::Replaced)));
+}

@@ -1,11 +1,12 @@
 //! What a restore does to uploads without a pin.
 
+use pinfold_test_http::Request;
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::stored;
 
 use super::{change_state, lose_machine, rejoin_second, remove_index, restore_and_start, save_pinset};
-use crate::lifecycle::{Machine, copy_folder, ctl_prints, invite, start};
+use crate::lifecycle::{Machine, copy_folder, ctl_prints, invite, start, wait_for_text, wait_until_ready};
 use crate::privacy::{add, assert_hidden, is_served};
 
 async fn is_listed(cluster: &TestCluster, cid: &str) -> bool {
@@ -135,25 +136,28 @@ async fn a_replacement_gets_the_uploads_of_a_disk_without_its_index() {
     remove_index(&cluster.peer(1).folder);
     let disk = cluster.peer(1).folder.with_file_name("old-disk");
     copy_folder(&cluster.peer(1).folder.join("ipfs"), &disk);
-    cluster.ctl_prints(0, &["peers", "rm", "--force", "peer1"]).await;
-    eventually("the departure", || async { !is_listed(&cluster, &upload).await }).await;
-
     let new = Machine::init(&["--join", &invite(&cluster, &[]).await, "--data", disk.to_str().unwrap()]).await;
     let _running = new.start();
+    wait_for_text(&cluster.peer(0).folder, &["health"], "drop-inherited").await;
 
+    cluster.ctl_prints(0, &["peers", "rm", "--force", "peer1"]).await;
+
+    let gone = cluster.peer(1).peer_id.to_string();
+    eventually("the departure", || async { !is_listed(&cluster, &gone).await }).await;
     eventually("the record", || is_listed(&cluster, &upload)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_that_was_cancelled_while_its_peer_was_down_stays_ended_after_a_recovery() {
+async fn uploads_that_have_ended_while_their_peer_was_down_stay_ended_after_a_recovery() {
     let cluster = start(3).await;
     let cancelled = add(&cluster, &[1, 2], &ON_SECOND).await;
     let record = cluster.ctl_json(0, &["uploads", "ls"]).await;
+    let replaced = add(&cluster, &[5, 6], &ON_SECOND).await;
     let other = add(&cluster, &[3, 4], &ON_SECOND).await;
     cluster.peer(1).stop().await;
     cluster.leader(&[0, 2]).await;
     cluster.ctl_prints(0, &["uploads", "rm", record["id"].as_str().unwrap()]).await;
-    assert!(!is_listed(&cluster, &cancelled).await);
+    add(&cluster, &[5, 6], &["--no-pin", "--private", "--replication=1", "--allocations=peer0"]).await;
     cluster.peer(2).stop().await;
     cluster.peer(0).stop().await;
     change_state(&cluster, &["recover", "--force"]).await;
@@ -162,4 +166,29 @@ async fn an_upload_that_was_cancelled_while_its_peer_was_down_stays_ended_after_
 
     eventually("the other record", || is_listed(&cluster, &other)).await;
     assert!(!is_listed(&cluster, &cancelled).await);
+    let request = Request::line(&format!("GET /ipfs/{replaced}?format=raw"));
+    assert_eq!(request.send(&cluster.port(1, "ipfs.gateway")).await.unwrap().status, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newer_backup_ends_the_uploads_of_the_present_state() {
+    let cluster = start(1).await;
+    let peer = cluster.peer(0);
+    let ended = add(&cluster, &[1, 2], &["--no-pin"]).await;
+    peer.stop().await;
+    let earlier = peer.folder.with_file_name("earlier");
+    copy_folder(&peer.folder.join("raft"), &earlier);
+    peer.resume().await;
+    wait_until_ready(&peer.folder).await;
+    let record = cluster.ctl_json(0, &["uploads", "ls"]).await;
+    cluster.ctl_prints(0, &["uploads", "rm", record["id"].as_str().unwrap()]).await;
+    let backup = save_pinset(&cluster).await;
+    peer.stop().await;
+    std::fs::remove_dir_all(peer.folder.join("raft")).unwrap();
+    std::fs::rename(earlier, peer.folder.join("raft")).unwrap();
+    remove_index(&peer.folder);
+
+    restore_and_start(&cluster, &backup).await;
+
+    assert!(!is_listed(&cluster, &ended).await);
 }
