@@ -138,7 +138,7 @@ async fn a_replacement_gets_the_uploads_of_a_disk_without_its_index() {
     copy_folder(&cluster.peer(1).folder.join("ipfs"), &disk);
     let new = Machine::init(&["--join", &invite(&cluster, &[]).await, "--data", disk.to_str().unwrap()]).await;
     let _running = new.start();
-    wait_for_text(&cluster.peer(0).folder, &["health"], "drop-inherited").await;
+    wait_for_text(&cluster.peer(0).folder, &["health"], "collects no garbage").await;
 
     cluster.ctl_prints(0, &["peers", "rm", "--force", "peer1"]).await;
 
