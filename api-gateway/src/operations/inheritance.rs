@@ -302,7 +302,7 @@ impl Operations {
         };
         let mut after = None;
         for _ in 0..MAX_PAGES {
-            let request = UnpinnedCall { user: outage.tenant.clone(), peer_id: Vec::new(), after };
+            let request = UnpinnedCall { user: outage.tenant.clone(), after, ..UnpinnedCall::default() };
             let page = call("list the uploads", LIST_DEADLINE, space.unpinned(request)).await?;
             if page.reservations.iter().any(is_hidden) {
                 return Ok(true);

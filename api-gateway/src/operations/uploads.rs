@@ -8,9 +8,10 @@ use pinfold_common::model::reservation::{id_text, is_finished};
 use pinfold_common::rpc::channel::{MAX_MESSAGE_BYTES, call};
 use pinfold_common::{Error, Result};
 use pinfold_proto::Permission;
+use pinfold_proto::api::ListUploadsRequest;
 use pinfold_proto::connector::UnfinishedUploadCall;
 use pinfold_proto::consensus::{CancelCall, UnpinnedCall};
-use pinfold_proto::types::{Reservation, ReservationsCall, ReservationsReply, UploadPosition};
+use pinfold_proto::types::{Reservation, ReservationsCall, ReservationsReply};
 
 use super::add::{Target, compare_holds};
 use super::{Operations, audit};
@@ -23,11 +24,12 @@ const END_DEADLINE: Duration = Duration::from_secs(2);
 impl Operations {
     /// Returns one page, the oldest first. The first page has all unfinished uploads. Only administrators see the uploads
     /// of others.
-    pub async fn list_uploads(&self, user: &User, after: Option<UploadPosition>) -> Result<ReservationsReply> {
+    pub async fn list_uploads(&self, user: &User, request: ListUploadsRequest) -> Result<ReservationsReply> {
         user.require_own(Permission::Read)?;
         let mut space = self.cluster.space().max_decoding_message_size(MAX_MESSAGE_BYTES);
-        let request =
-            UnpinnedCall { user: (!user.is_admin()).then(|| user.name().to_owned()), peer_id: Vec::new(), after };
+        let ListUploadsRequest { after, with_departed } = request;
+        let owner = (!user.is_admin()).then(|| user.name().to_owned());
+        let request = UnpinnedCall { user: owner, peer_id: Vec::new(), after, with_departed };
         let mut page = call("list the uploads", READ_DEADLINE, space.unpinned(request)).await?;
         if after.is_none() {
             page.reservations.extend(self.unfinished_uploads(user).await?);

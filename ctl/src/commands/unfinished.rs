@@ -10,13 +10,20 @@ use crate::client::{Client, Failure, Outcome};
 use crate::output::{self, one_line, size_text};
 
 /// Passes each upload to `visit`, the oldest first.
-pub async fn list(client: &Client, mut visit: impl FnMut(Reservation) -> Outcome) -> Outcome {
-    let mut after = None;
+pub async fn list(client: &Client, visit: impl FnMut(Reservation) -> Outcome) -> Outcome {
+    visit_pages(client, ListUploadsRequest::default(), visit).await
+}
+
+async fn visit_pages(
+    client: &Client,
+    mut request: ListUploadsRequest,
+    mut visit: impl FnMut(Reservation) -> Outcome,
+) -> Outcome {
     loop {
-        let page = client.add().list_uploads(ListUploadsRequest { after }).await?.into_inner();
+        let page = client.add().list_uploads(request).await?.into_inner();
         page.reservations.into_iter().try_for_each(&mut visit)?;
-        after = page.next;
-        if after.is_none() {
+        request.after = page.next;
+        if request.after.is_none() {
             return Ok(());
         }
     }
@@ -29,7 +36,8 @@ pub async fn cancel(client: &Client, id: u64) -> Outcome {
     Ok(())
 }
 
-/// The uploads of the owners that match all conditions, which must be about owners.
+/// The uploads of the owners that match all conditions, which must be about owners. Includes those that would return
+/// with a former peer.
 pub async fn matching(client: &Client, conditions: &[Condition]) -> Outcome<Vec<Reservation>> {
     let mut uploads = Vec::new();
     let select = |upload: Reservation| {
@@ -38,7 +46,7 @@ pub async fn matching(client: &Client, conditions: &[Condition]) -> Outcome<Vec<
         }
         Ok(())
     };
-    list(client, select).await?;
+    visit_pages(client, ListUploadsRequest { after: None, with_departed: true }, select).await?;
     Ok(uploads)
 }
 

@@ -216,7 +216,7 @@ impl Holds {
 
         let mut after = None;
         loop {
-            let request = UnpinnedCall { user: None, peer_id: self.own.to_bytes(), after };
+            let request = UnpinnedCall { user: None, peer_id: self.own.to_bytes(), after, with_departed: true };
             let page = call("list the uploads", CALL_DEADLINE, self.space().unpinned(request)).await?;
             let Some(next) = page.next else { break };
             after = Some(next);

@@ -9,6 +9,7 @@ use pinfold_common::model::reservation::{self, State};
 use pinfold_common::size::{number_text, size_text};
 use pinfold_common::time::Timestamp;
 use pinfold_proto::Permission;
+use pinfold_proto::api::ListUploadsRequest;
 use pinfold_proto::types::Reservation;
 use pinfold_proto::types::{PeerUsage, Pin, UserUsage};
 
@@ -34,7 +35,8 @@ pub async fn show(web: &Web, visitor: &Visitor) -> Result<Content> {
     let most = usage.users.first().map_or(0, |user| user.charged_bytes).max(own_quota.unwrap_or(0));
     let largest = usage.largest.first().map_or(0, |pin| pin.size_bytes);
     // The rest of the page needs no leader.
-    let uploads = tokio::time::timeout(UPLOADS_DEADLINE, web.operations.list_uploads(&visitor.user, None)).await;
+    let listing = web.operations.list_uploads(&visitor.user, ListUploadsRequest::default());
+    let uploads = tokio::time::timeout(UPLOADS_DEADLINE, listing).await;
     let mut uploads = uploads.ok().and_then(Result::ok).unwrap_or_default().reservations;
     // There may be millions without a pin, and the unfinished ones matter more.
     uploads.sort_by_key(reservation::is_finished);

@@ -274,8 +274,10 @@ pub async fn list(cluster: &Cluster, call: UnpinnedCall) -> Result<ReservationsR
     let mut bytes = 0;
     for mut record in cluster.state.records_after(account, call.after).await.map_err(unreadable)? {
         reply.next = Some(UploadPosition { started_seconds: record.started_seconds, id: record.id });
-        if call.peer_id.is_empty() {
+        if !call.with_departed {
             record.departed.clear();
+        }
+        if call.peer_id.is_empty() {
             record.has_more_roots |= record.roots.len() > LISTED_ROOTS;
             record.roots.truncate(LISTED_ROOTS);
             record.copies.iter_mut().for_each(|copy| copy.parts.clear());

@@ -46,7 +46,7 @@ impl add_server::Add for AddApi {
         &self,
         request: Request<api::ListUploadsRequest>,
     ) -> Result<Response<ReservationsReply>, Status> {
-        Ok(Response::new(self.0.list_uploads(&user_of(&request)?, request.get_ref().after).await?))
+        Ok(Response::new(self.0.list_uploads(&user_of(&request)?, *request.get_ref()).await?))
     }
 
     async fn cancel_upload(&self, request: Request<api::CancelUploadRequest>) -> Result<Response<Reservation>, Status> {
