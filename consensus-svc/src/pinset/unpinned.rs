@@ -157,9 +157,19 @@ fn keep(view: &mut View, index: u64, new: &Reservation) {
     }
     let earlier = record(view, new.id).map_or(0, |record| record.copies.len());
     merge(view, index, new, earlier.max(new.copies.len()));
+    replace_departed(view, index, new.id, new.copies.len().saturating_sub(earlier));
     if new.account != account_of(&view.accounts, &new.owner) {
         set_removed(view, new.account);
     }
+}
+
+/// Each added copy takes the place of a departed one, which would otherwise be charged too when it returns.
+fn replace_departed(view: &mut View, index: u64, id: u64, added: usize) {
+    let Some(mut record) = record(view, id).filter(|record| added > 0 && !record.departed.is_empty()) else { return };
+    for copy in record.departed.split_off(record.departed.len().saturating_sub(added)) {
+        end_hold(view, &copy, UploadEnd::Replaced);
+    }
+    replace(view, index, record);
 }
 
 /// Gives a public record the private copies of `new`, and ends its own.
@@ -173,8 +183,12 @@ fn make_private(view: &mut View, index: u64, new: &Reservation) {
 }
 
 fn merge(view: &mut View, index: u64, new: &Reservation, max_copies: usize) {
-    let mut merged = new.clone();
+    let mut merged = Reservation { revision: index, ..new.clone() };
     if let Some(old) = record(view, new.id) {
+        // A copy that returns is no later upload, so the pins that have followed it still replace it.
+        if new.copies.iter().all(|copy| old.departed.iter().any(|gone| gone.hold == copy.hold)) {
+            merged.revision = old.revision;
+        }
         merged.started_seconds = old.started_seconds;
         merged.size_bytes = new.size_bytes.max(old.size_bytes);
         merged.expire_at_seconds = later_expiry(new, &old);
@@ -185,7 +199,10 @@ fn merge(view: &mut View, index: u64, new: &Reservation, max_copies: usize) {
             // The later hold of a peer stays, in whatever order the two are reported.
             match merged.copies.iter_mut().find(|other| other.peer_id == copy.peer_id) {
                 Some(other) if other.hold == copy.hold => continue,
-                Some(other) if other.hold < copy.hold => std::mem::swap(other, &mut copy),
+                Some(other) if other.hold < copy.hold => {
+                    std::mem::swap(other, &mut copy);
+                    merged.private = old.private && (new.private || new.copies.len() == 1);
+                }
                 Some(_) => {}
                 None if has_room => {
                     merged.private &= old.private;
@@ -197,7 +214,7 @@ fn merge(view: &mut View, index: u64, new: &Reservation, max_copies: usize) {
             end_hold(view, &copy, UploadEnd::Replaced);
         }
     }
-    replace(view, index, Reservation { revision: index, ..merged });
+    replace(view, index, merged);
 }
 
 pub fn later_expiry(one: &Reservation, other: &Reservation) -> i64 {

@@ -146,3 +146,27 @@ fn a_private_repetition_ends_all_public_copies() {
     assert_eq!((record.copies, charged(&view)), (vec![copy(1, 11)], 100));
     assert_eq!(ended_holds(&view), [(1, 10), (2, 20), (3, 30)].map(|(peer, hold)| (peer, hold, UploadEnd::Replaced)));
 }
+
+#[test]
+fn a_repetition_takes_the_place_of_a_departed_copy() {
+    let mut view = View::default();
+    keep_on(&mut view, 1, &[copy(1, 10)], 0);
+    let departure = EndUpload { id: ID, up_to_index: 0, copy: Some(copy(1, 10)), reason: UploadEnd::Reported.into() };
+    apply(&mut view, 2, Change::End(departure));
+
+    keep_on(&mut view, 3, &[copy(2, 20)], 0);
+
+    assert_eq!(ended_holds(&view), [(1, 10, UploadEnd::Replaced)]);
+    assert!(record(&view, ID).unwrap().departed.is_empty());
+}
+
+#[test]
+fn the_earlier_hold_of_a_peer_does_not_make_its_later_one_public() {
+    let mut view = View::default();
+    for (hold, private) in [(11, true), (10, false)] {
+        let claimed = Reservation { private, ..upload(&view, &[copy(1, hold)], 0) };
+        apply(&mut view, 1, Change::Adopt(claimed));
+    }
+
+    assert!(record(&view, ID).unwrap().private);
+}
