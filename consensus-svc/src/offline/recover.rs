@@ -107,7 +107,7 @@ async fn recover(
     }
     match arguments.from {
         Some(_) => uploads::copy_present(folder, Some(state), &mut initial, &mut builder).await?,
-        None => uploads::copy(&[state], &mut initial, &mut builder).await?,
+        None => uploads::copy_own(state, &mut initial, &mut builder).await?,
     }
     let pins = builder.finish(&initial).await?;
     Ok(Some((replacement, initial, pins)))

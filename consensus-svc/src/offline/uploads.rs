@@ -8,26 +8,45 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem::take;
 
 use pinfold_common::model::reservation::is_for_edit;
+use pinfold_proto::storage::UploaderPin;
 use pinfold_proto::types::{Reservation, UploadCopy};
 
 use crate::error::Result;
 use crate::folder::state_folder::{StateFolder, has_data};
-use crate::pinset::unpinned::{HoldOfPeer, MAX_DEPARTED, later_expiry};
+use crate::pinset::unpinned::{Changes, HoldOfPeer, MAX_DEPARTED, PinChange, later_expiry};
 use crate::pinset::versions;
 use crate::store::{InitialState, OfflineState, StateBuilder};
 
 /// The setting with the earlier clusters whose records a state has taken, each as `<ID>:<log index>`.
 const SOURCES: &str = "upload_sources";
+/// The setting with the log index at which a state has taken them.
+const TAKEN_AT: &str = "upload_sources.taken_at";
 
-pub async fn copy(states: &[&OfflineState], initial: &mut InitialState, builder: &mut StateBuilder) -> Result<()> {
+/// A state whose records go into the new one.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    state: &'a OfflineState,
+    /// Whether the new state has its pins, and continues its log indexes.
+    has_pins: bool,
+    /// Only the records that have changed after this log index count.
+    changed_after: Option<u64>,
+}
+
+/// Copies from a state whose pins the new one gets.
+pub async fn copy_own(state: &OfflineState, initial: &mut InitialState, builder: &mut StateBuilder) -> Result<()> {
+    copy(&[Source { state, has_pins: true, changed_after: None }], initial, builder).await
+}
+
+async fn copy(sources: &[Source<'_>], initial: &mut InitialState, builder: &mut StateBuilder) -> Result<()> {
     let mut ended = HashSet::new();
-    for state in states {
+    for Source { state, .. } in sources {
         add_sources(state, initial);
         versions::require_as(&mut initial.settings, &state.facts().settings);
         copy_ended_holds(state, &mut ended, builder).await?;
     }
-    for state in states {
-        copy_records(state, &ended, initial, builder).await?;
+    for source in sources {
+        copy_records(*source, &ended, initial, builder).await?;
+        copy_awaited_pins(*source, initial, builder).await?;
     }
     Ok(())
 }
@@ -40,6 +59,7 @@ fn add_sources(state: &OfflineState, initial: &mut InitialState) {
     }
     let listed: Vec<String> = sources.iter().map(|(cluster, index)| format!("{cluster}:{index}")).collect();
     initial.settings.insert(SOURCES.to_owned(), listed.join(","));
+    initial.settings.insert(TAKEN_AT.to_owned(), initial.applied.index.to_string());
 }
 
 /// A peer that was down must not bring back an upload that has ended.
@@ -56,12 +76,29 @@ async fn copy_ended_holds(
         let holds: BTreeMap<_, _> =
             holds.into_iter().map(|(peer, ended)| ((peer, ended.hold), ended.reason())).collect();
         copied.extend(holds.keys().cloned());
-        builder.put_ended_holds(holds).await?;
+        builder.put_upload_changes(Changes { ended_holds: holds, ..Changes::default() }).await?;
+    }
+}
+
+/// If the log indexes do not continue, nothing tells which uploads are older than a pin. It then replaces only the record of its own root.
+async fn copy_awaited_pins(source: Source<'_>, initial: &InitialState, builder: &mut StateBuilder) -> Result<()> {
+    let mut after = None;
+    loop {
+        let pins = source.state.list_uploader_pins(after).await?;
+        let Some(last) = pins.last() else { return Ok(()) };
+        after = Some(last.clone());
+        let carry = |pin: UploaderPin| {
+            let index = pin.index.min(initial.applied.index);
+            PinChange::Await(UploaderPin { index, only_root: pin.only_root || !source.has_pins, ..pin })
+        };
+        builder
+            .put_upload_changes(Changes { pins: pins.into_iter().map(carry).collect(), ..Changes::default() })
+            .await?;
     }
 }
 
 async fn copy_records(
-    state: &OfflineState,
+    source: Source<'_>,
     ended: &HashSet<HoldOfPeer>,
     initial: &InitialState,
     builder: &mut StateBuilder,
@@ -69,9 +106,10 @@ async fn copy_records(
     let is_left = |copy: &UploadCopy| !ended.contains(&(copy.peer_id().clone(), copy.hold));
     let mut after = None;
     loop {
-        let mut records = state.list_records(after).await?;
+        let mut records = source.state.list_records(after).await?;
         let Some(last) = records.last() else { return Ok(()) };
         after = Some(last.id);
+        records.retain(|record| source.changed_after.is_none_or(|index| record.revision > index));
         records.retain_mut(|record| {
             record.copies.retain(is_left);
             record.departed.retain(is_left);
@@ -82,14 +120,14 @@ async fn copy_records(
         let mut earlier: HashMap<u64, Reservation> = earlier.into_iter().map(|record| (record.id, record)).collect();
         let carry = |record: Reservation| {
             let earlier = earlier.remove(&record.id);
-            carried(record, earlier, initial)
+            let revision = if source.has_pins { record.revision } else { initial.applied.index };
+            Reservation { revision, ..carried(record, earlier, initial) }
         };
         builder.put_records(records.into_iter().map(carry).collect()).await?;
     }
 }
 
-/// Copies from the state that is about to be replaced, if it can be read, and from `backup`. If one of them is known to be
-/// the later one, only that counts, because it tells which records have ended.
+/// Copies from the state that is about to be replaced, if it can be read, and from `backup`.
 pub async fn copy_present(
     folder: &StateFolder,
     backup: Option<&OfflineState>,
@@ -105,16 +143,33 @@ pub async fn copy_present(
             ),
         }
     }
-    let states = match (backup, &present) {
-        (Some(backup), Some(present)) if is_later(present, backup) => vec![present],
-        (Some(backup), Some(present)) if is_later(backup, present) => vec![backup],
-        (backup, present) => backup.into_iter().chain(present).collect(),
-    };
-    let copied = copy(&states, initial, builder).await;
+    let copied = copy(&choose(backup, present.as_ref()), initial, builder).await;
     if let Some(present) = present {
         present.close().await;
     }
     copied
+}
+
+/// Where one of the two is known to be later, only that counts, because it tells which records have ended.
+fn choose<'a>(backup: Option<&'a OfflineState>, present: Option<&'a OfflineState>) -> Vec<Source<'a>> {
+    let of_backup = |state| Source { state, has_pins: true, changed_after: None };
+    let of_present = |state| Source { state, has_pins: false, changed_after: None };
+    let (Some(backup), Some(present)) = (backup, present) else {
+        return backup.map(of_backup).into_iter().chain(present.map(of_present)).collect();
+    };
+    if is_later(backup, present) {
+        return vec![of_backup(backup)];
+    }
+    if is_later(present, backup) {
+        return vec![of_present(present)];
+    }
+
+    // The present state may come from an older backup.
+    let known = sources_of(backup);
+    let settings = &present.facts().settings;
+    let is_outdated = sources_in(settings).iter().all(|(cluster, index)| known.get(cluster) >= Some(index));
+    let changed_after = settings.get(TAKEN_AT).and_then(|index| index.parse().ok()).filter(|_| is_outdated);
+    vec![of_backup(backup), Source { changed_after, ..of_present(present) }]
 }
 
 /// Whether the records of `state` come from the cluster of `other`, at its time or later.
@@ -158,5 +213,5 @@ fn carried(mut record: Reservation, other: Option<Reservation>, initial: &Initia
     (record.copies, record.departed) = all.into_iter().partition(|copy| copy.peer_id == initial.own.peer_id);
     record.departed.truncate(MAX_DEPARTED);
     let kept_bytes = record.size_bytes * record.copies.len() as u64;
-    Reservation { revision: initial.applied.index, kept_bytes, ..record }
+    Reservation { kept_bytes, ..record }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use pinfold_proto::consensus::ended_holds_reply::Ended;
 use pinfold_proto::ids::PeerBytes;
+use pinfold_proto::storage::UploaderPin;
 use pinfold_proto::types;
 
 use super::error::{Error, Failure, Result};
@@ -125,6 +126,11 @@ impl OfflineState {
     /// Lists the holds that their peers have yet to end. The list is empty if none follows `after`.
     pub async fn list_ended_holds(&self, after: HoldOfPeer) -> Result<Vec<(PeerBytes, Ended)>> {
         self.state.list_ended_holds_dry_run(after).await
+    }
+
+    /// Lists the pins that are to replace uploads. The list is empty if none follows `after`.
+    pub async fn list_uploader_pins(&self, after: Option<UploaderPin>) -> Result<Vec<UploaderPin>> {
+        self.state.list_uploader_pins_dry_run(after).await
     }
 
     /// Rolls back the applied entries and closes the files.

@@ -15,7 +15,7 @@ use super::log::Log;
 use super::record::{LogId, Membership, Vote};
 use super::state::BulkWriter;
 use super::{LOG_FILE, sqlite};
-use crate::pinset::unpinned::{Changes, HoldOfPeer};
+use crate::pinset::unpinned::Changes;
 use crate::pinset::{PeerTable, View};
 
 /// Number of pins or pin objects to write in one transaction.
@@ -120,12 +120,11 @@ impl StateBuilder {
         self.writer.rows.records(ids).await
     }
 
-    /// Adds holds that their peers must end.
-    pub async fn put_ended_holds(&mut self, ended_holds: BTreeMap<HoldOfPeer, types::UploadEnd>) -> Result<()> {
-        let changes = Changes { ended_holds, ..Changes::default() };
+    /// Adds the holds that their peers must end, and the pins that are to replace uploads.
+    pub async fn put_upload_changes(&mut self, changes: Changes) -> Result<()> {
         self.writer.rows.write_unpinned(&changes, &View::default()).await?;
         self.writer.rows.flush().await?;
-        self.written(changes.ended_holds.len()).await
+        self.written(changes.ended_holds.len() + changes.pins.len()).await
     }
 
     /// Adds records of uploads without a pin. A record replaces an earlier one with the same ID.

@@ -52,6 +52,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use pinfold_proto::consensus::ended_holds_reply::Ended;
 use pinfold_proto::ids::PeerBytes;
+use pinfold_proto::storage::UploaderPin;
 use pinfold_proto::types;
 use sqlx::Connection as _;
 use sqlx::sqlite::SqliteConnection;
@@ -374,6 +375,12 @@ impl State {
     pub(super) async fn list_ended_holds_dry_run(&self, after: HoldOfPeer) -> Result<Vec<(PeerBytes, Ended)>> {
         let (done, listed) = oneshot::channel();
         self.send(Op::ListEndedHolds { after, done }).await?;
+        listed.await.map_err(|_| self.closed())?
+    }
+
+    pub(super) async fn list_uploader_pins_dry_run(&self, after: Option<UploaderPin>) -> Result<Vec<UploaderPin>> {
+        let (done, listed) = oneshot::channel();
+        self.send(Op::ListUploaderPins { after, done }).await?;
         listed.await.map_err(|_| self.closed())?
     }
 

@@ -74,6 +74,11 @@ pub enum Op {
         after: HoldOfPeer,
         done: oneshot::Sender<Result<Vec<(PeerBytes, Ended)>>>,
     },
+    /// Like `List`, for the pins that are to replace uploads.
+    ListUploaderPins {
+        after: Option<storage::UploaderPin>,
+        done: oneshot::Sender<Result<Vec<storage::UploaderPin>>>,
+    },
     /// Adds the next pins to the census.
     Count {
         done: oneshot::Sender<Result<()>>,

@@ -59,6 +59,13 @@ fn row_key(pin: &UploaderPin) -> Vec<u8> {
     [&pin.cid[..], if pin.only_root { b"\0" } else { b"" }].concat()
 }
 
+fn uploader_pins_after(after: Option<&UploaderPin>) -> Select {
+    let sql = "SELECT v, sum FROM uploader_pins WHERE (account, cid) > (?, ?) ORDER BY account, cid LIMIT +?";
+    let account = after.map_or(i64::MIN, |pin| pin.account.cast_signed());
+    let cid = after.map(row_key).unwrap_or_default();
+    sqlx::query(sql).bind(account).bind(cid).bind(PAGE as i64)
+}
+
 fn list(numbers: impl IntoIterator<Item = u64>) -> String {
     serde_json::Value::from_iter(numbers.into_iter().map(u64::cast_signed)).to_string()
 }
@@ -88,6 +95,15 @@ impl Rows {
     /// Returns those of the records that exist. The tables must exist.
     pub async fn records(&mut self, ids: impl IntoIterator<Item = u64>) -> Result<Vec<Reservation>> {
         let rows = sqlx::query(BY_ID).bind(list(ids)).fetch_all(&mut self.connection).await;
+        rows.map_err(Error::sqlite(LOADING))?.iter().map(message_in).collect()
+    }
+
+    /// Like [`State::uploader_pins`].
+    pub async fn uploader_pins(&mut self, after: Option<&UploaderPin>) -> Result<Vec<UploaderPin>> {
+        if !has_tables(&mut self.connection).await? {
+            return Ok(Vec::new());
+        }
+        let rows = uploader_pins_after(after).fetch_all(&mut self.connection).await;
         rows.map_err(Error::sqlite(LOADING))?.iter().map(message_in).collect()
     }
 
@@ -263,9 +279,6 @@ impl State {
 
     /// Returns a page of the awaited pins that follow `after`, by account and CID.
     pub async fn uploader_pins(&self, after: Option<&UploaderPin>) -> Result<Vec<UploaderPin>> {
-        let sql = "SELECT v, sum FROM uploader_pins WHERE (account, cid) > (?, ?) ORDER BY account, cid LIMIT +?";
-        let account = after.map_or(i64::MIN, |pin| pin.account.cast_signed());
-        let cid = after.map(row_key).unwrap_or_default();
-        self.select_messages(sqlx::query(sql).bind(account).bind(cid).bind(PAGE as i64)).await
+        self.select_messages(uploader_pins_after(after)).await
     }
 }

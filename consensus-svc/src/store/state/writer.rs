@@ -90,6 +90,10 @@ impl Writer {
                     let result = self.rows.ended_holds_after(after).await;
                     self.answer(done, result)
                 }
+                Op::ListUploaderPins { after, done } => {
+                    let result = self.rows.uploader_pins(after.as_ref()).await;
+                    self.answer(done, result)
+                }
                 Op::Count { done } => {
                     let result = self.count_next_pins().await;
                     self.answer(done, result)

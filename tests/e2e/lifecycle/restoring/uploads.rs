@@ -13,6 +13,11 @@ async fn is_listed(cluster: &TestCluster, cid: &str) -> bool {
     cluster.ctl_prints(0, &["--enc=json", "uploads", "ls"]).await.contains(cid)
 }
 
+async fn cancel_only_upload(cluster: &TestCluster) {
+    let record = cluster.ctl_json(0, &["uploads", "ls"]).await;
+    cluster.ctl_prints(0, &["uploads", "rm", record["id"].as_str().unwrap()]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn uploads_outlast_the_loss_of_the_index_together_with_the_state() {
     let cluster = start(1).await;
@@ -51,8 +56,7 @@ async fn a_restore_does_not_bring_back_an_upload_that_the_index_or_the_state_kno
         let cluster = start(1).await;
         let ended = add(&cluster, &[1, 2], &["--no-pin"]).await;
         let backup = save_pinset(&cluster).await;
-        let record = cluster.ctl_json(0, &["uploads", "ls"]).await;
-        cluster.ctl_prints(0, &["uploads", "rm", record["id"].as_str().unwrap()]).await;
+        cancel_only_upload(&cluster).await;
         eventually("the end", || async { !is_served(&cluster, &ended).await }).await;
         if has_index {
             lose_machine(&cluster).await;
@@ -92,8 +96,7 @@ async fn an_upload_stays_ended_after_the_restore_of_an_older_backup_and_then_of_
     let older = save_pinset(&cluster).await;
     let ended = add(&cluster, &[1, 2], &["--no-pin"]).await;
     let newer = save_pinset(&cluster).await;
-    let record = cluster.ctl_json(0, &["uploads", "ls"]).await;
-    cluster.ctl_prints(0, &["uploads", "rm", record["id"].as_str().unwrap()]).await;
+    cancel_only_upload(&cluster).await;
     cluster.peer(0).stop().await;
     remove_index(&cluster.peer(0).folder);
     ctl_prints(&cluster.peer(0).folder, &["backup", "restore", "--force", &older]).await;
@@ -180,8 +183,7 @@ async fn a_newer_backup_ends_the_uploads_of_the_present_state() {
     copy_folder(&peer.folder.join("raft"), &earlier);
     peer.resume().await;
     wait_until_ready(&peer.folder).await;
-    let record = cluster.ctl_json(0, &["uploads", "ls"]).await;
-    cluster.ctl_prints(0, &["uploads", "rm", record["id"].as_str().unwrap()]).await;
+    cancel_only_upload(&cluster).await;
     let backup = save_pinset(&cluster).await;
     peer.stop().await;
     std::fs::remove_dir_all(peer.folder.join("raft")).unwrap();
@@ -191,4 +193,60 @@ async fn a_newer_backup_ends_the_uploads_of_the_present_state() {
     restore_and_start(&cluster, &backup).await;
 
     assert!(!is_listed(&cluster, &ended).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newer_backup_ends_the_uploads_that_the_restore_of_an_older_one_has_brought_back() {
+    let cluster = start(1).await;
+    let ended = add(&cluster, &[1, 2], &["--no-pin"]).await;
+    let older = save_pinset(&cluster).await;
+    cancel_only_upload(&cluster).await;
+    let newer = save_pinset(&cluster).await;
+    lose_machine(&cluster).await;
+    remove_index(&cluster.peer(0).folder);
+    ctl_prints(&cluster.peer(0).folder, &["backup", "restore", "--force", &older]).await;
+
+    restore_and_start(&cluster, &newer).await;
+
+    assert!(!is_listed(&cluster, &ended).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_removal_of_all_content_of_an_owner_reaches_a_peer_that_has_yet_to_rejoin() {
+    let cluster = crate::users::start(2).await;
+    let removed = add(&cluster, &[1, 2], &[&ON_SECOND[..], &["--basic-auth=bob:bob-password"]].concat()).await;
+    let other = add(&cluster, &[3, 4], &[&ON_SECOND[..], &["--basic-auth=ann:ann-password"]].concat()).await;
+    let first = &cluster.peer(0).folder;
+    let uploads = async || ctl_prints(first, &["--enc=json", "uploads", "ls"]).await;
+    assert!(uploads().await.contains(&removed));
+    cluster.peer(1).stop().await;
+    cluster.peer(0).stop().await;
+    change_state(&cluster, &["recover", "--force"]).await;
+
+    ctl_prints(first, &["pin", "rm", "--force", "--filter", "owner=bob"]).await;
+
+    rejoin_second(&cluster).await;
+    eventually("the other record", || async { uploads().await.contains(&other) }).await;
+    assert!(!uploads().await.contains(&removed));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pin_that_completes_after_a_recovery_replaces_the_uploads_within_it() {
+    let cluster = start(3).await;
+    let part = add(&cluster, &[1], &ON_SECOND).await;
+    let whole = add(&cluster, &[1, 2], &ON_SECOND).await;
+    cluster.peer(1).stop().await;
+    cluster.leader(&[0, 2]).await;
+    cluster.ctl_prints(0, &["pin", "add", "--no-status", "--replication=1", "--allocations=peer0", &whole]).await;
+    cluster.peer(2).stop().await;
+    cluster.peer(0).stop().await;
+    change_state(&cluster, &["recover", "--force"]).await;
+
+    rejoin_second(&cluster).await;
+
+    wait_for_text(&cluster.peer(0).folder, &["status", &whole], "PINNED").await;
+    eventually("the end of both records", || async {
+        !is_listed(&cluster, &whole).await && !is_listed(&cluster, &part).await
+    })
+    .await;
 }
