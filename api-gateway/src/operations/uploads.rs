@@ -78,7 +78,7 @@ impl Operations {
 
     /// The revision and the holds show how busy the cluster is.
     fn shown_upload(&self, mut upload: Reservation) -> Reservation {
-        if let Some(first) = upload.copies.first() {
+        if let Some(first) = upload.copies.iter().chain(&upload.departed).next() {
             upload.peer_id = first.peer_id.clone();
             let view = self.cluster.view();
             let members = view.peerset.peers.iter();
@@ -86,6 +86,9 @@ impl Operations {
                 members.filter(|peer| upload.copies.iter().any(|copy| copy.peer_id == peer.peer_id.to_bytes()));
             let mut names: Vec<&str> = holders.map(|peer| peer.name.as_str()).collect();
             names.sort_unstable();
+            if names.is_empty() {
+                names.push("a former peer");
+            }
             let root = upload.roots.last().and_then(|root| cid_from_bytes(root).ok()).map(|root| root.to_string());
             let what = format!("{} {}", upload.description, root.unwrap_or_default());
             upload.description = format!("{} on {}", what.trim_start(), names.join(", "));

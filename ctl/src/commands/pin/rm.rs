@@ -138,7 +138,9 @@ async fn remove_matching(client: &Client, encoding: Encoding, arguments: &PinRm)
     let unfinished = if with_objects { unfinished::matching(client, &arguments.filter).await? } else { Vec::new() };
     if !unfinished.is_empty() {
         let count = output::count(unfinished.len(), "upload");
-        output::note(format_args!("this also cancels {count} without a pin; see `ctl uploads ls`"));
+        output::note(format_args!(
+            "this also cancels {count} without a pin; `ctl uploads ls` lists those on present peers"
+        ));
     }
     if arguments.dry_run {
         let mut selection = Selection::new(client, &arguments.filter).await?;
