@@ -26,15 +26,15 @@ const TAKEN_AT: &str = "upload_sources.taken_at";
 #[derive(Clone, Copy)]
 struct Source<'a> {
     state: &'a OfflineState,
-    /// Whether the new state has its pins, and continues its log indexes.
-    has_pins: bool,
+    /// Whether the pins of the new state come from the same log, so that the indexes can be compared.
+    shares_log: bool,
     /// Only the records that have changed after this log index count.
     changed_after: Option<u64>,
 }
 
 /// Copies from a state whose pins the new one gets.
 pub async fn copy_own(state: &OfflineState, initial: &mut InitialState, builder: &mut StateBuilder) -> Result<()> {
-    copy(&[Source { state, has_pins: true, changed_after: None }], initial, builder).await
+    copy(&[Source { state, shares_log: true, changed_after: None }], initial, builder).await
 }
 
 async fn copy(sources: &[Source<'_>], initial: &mut InitialState, builder: &mut StateBuilder) -> Result<()> {
@@ -88,8 +88,10 @@ async fn copy_awaited_pins(source: Source<'_>, initial: &InitialState, builder: 
         let Some(last) = pins.last() else { return Ok(()) };
         after = Some(last.clone());
         let carry = |pin: UploaderPin| {
-            let index = pin.index.min(initial.applied.index);
-            PinChange::Await(UploaderPin { index, only_root: pin.only_root || !source.has_pins, ..pin })
+            let is_ordered = source.shares_log && pin.index <= initial.applied.index;
+            // The records of later uploads get the last index.
+            let index = pin.index.min(initial.applied.index - 1);
+            PinChange::Await(UploaderPin { index, only_root: pin.only_root || !is_ordered, ..pin })
         };
         builder
             .put_upload_changes(Changes { pins: pins.into_iter().map(carry).collect(), ..Changes::default() })
@@ -103,6 +105,7 @@ async fn copy_records(
     initial: &InitialState,
     builder: &mut StateBuilder,
 ) -> Result<()> {
+    let last_index = initial.applied.index;
     let is_left = |copy: &UploadCopy| !ended.contains(&(copy.peer_id().clone(), copy.hold));
     let mut after = None;
     loop {
@@ -120,7 +123,7 @@ async fn copy_records(
         let mut earlier: HashMap<u64, Reservation> = earlier.into_iter().map(|record| (record.id, record)).collect();
         let carry = |record: Reservation| {
             let earlier = earlier.remove(&record.id);
-            let revision = if source.has_pins { record.revision } else { initial.applied.index };
+            let revision = if source.shares_log { record.revision.min(last_index) } else { last_index };
             Reservation { revision, ..carried(record, earlier, initial) }
         };
         builder.put_records(records.into_iter().map(carry).collect()).await?;
@@ -152,8 +155,8 @@ pub async fn copy_present(
 
 /// Where one of the two is known to be later, only that counts, because it tells which records have ended.
 fn choose<'a>(backup: Option<&'a OfflineState>, present: Option<&'a OfflineState>) -> Vec<Source<'a>> {
-    let of_backup = |state| Source { state, has_pins: true, changed_after: None };
-    let of_present = |state| Source { state, has_pins: false, changed_after: None };
+    let of_backup = |state| Source { state, shares_log: true, changed_after: None };
+    let of_present = |state| Source { state, shares_log: false, changed_after: None };
     let (Some(backup), Some(present)) = (backup, present) else {
         return backup.map(of_backup).into_iter().chain(present.map(of_present)).collect();
     };
@@ -161,14 +164,15 @@ fn choose<'a>(backup: Option<&'a OfflineState>, present: Option<&'a OfflineState
         return vec![of_backup(backup)];
     }
     if is_later(present, backup) {
-        return vec![of_present(present)];
+        let shares_log = present.facts().cluster_id == backup.facts().cluster_id;
+        return vec![Source { shares_log, ..of_present(present) }];
     }
 
     // The present state may come from an older backup.
     let known = sources_of(backup);
-    let settings = &present.facts().settings;
-    let is_outdated = sources_in(settings).iter().all(|(cluster, index)| known.get(cluster) >= Some(index));
-    let changed_after = settings.get(TAKEN_AT).and_then(|index| index.parse().ok()).filter(|_| is_outdated);
+    let is_outdated =
+        sources_in(&present.facts().settings).iter().all(|(cluster, index)| known.get(cluster) >= Some(index));
+    let changed_after = taken_at(present).filter(|_| is_outdated);
     vec![of_backup(backup), Source { changed_after, ..of_present(present) }]
 }
 
@@ -182,10 +186,14 @@ fn position_of(state: &OfflineState) -> (String, u64) {
     (hex::encode(&state.facts().cluster_id), state.last().map_or(0, |last| last.index))
 }
 
-/// Includes the state itself.
+fn taken_at(state: &OfflineState) -> Option<u64> {
+    state.facts().settings.get(TAKEN_AT)?.parse().ok()
+}
+
+/// Includes the state itself, unless it has never run.
 fn sources_of(state: &OfflineState) -> BTreeMap<String, u64> {
     let mut sources = sources_in(&state.facts().settings);
-    sources.extend([position_of(state)]);
+    sources.extend(Some(position_of(state)).filter(|(_, index)| taken_at(state) != Some(*index)));
     sources
 }
 

@@ -185,13 +185,14 @@ fn make_private(view: &mut View, index: u64, new: &Reservation) {
 fn merge(view: &mut View, index: u64, new: &Reservation, max_copies: usize) {
     let mut merged = Reservation { revision: index, ..new.clone() };
     if let Some(old) = record(view, new.id) {
-        // A copy that returns is no later upload, so the pins that have followed it still replace it.
-        if new.copies.iter().all(|copy| old.departed.iter().any(|gone| gone.hold == copy.hold)) {
-            merged.revision = old.revision;
-        }
         merged.started_seconds = old.started_seconds;
         merged.size_bytes = new.size_bytes.max(old.size_bytes);
         merged.expire_at_seconds = later_expiry(new, &old);
+        // A copy that returns is no later upload, so the pins that have followed it still replace it.
+        let has_returned = new.copies.iter().all(|copy| old.departed.iter().any(|gone| gone.hold == copy.hold));
+        if has_returned && merged.expire_at_seconds == old.expire_at_seconds {
+            merged.revision = old.revision;
+        }
         merged.departed = old.departed;
         merged.departed.retain(|gone| new.copies.iter().all(|copy| copy.hold != gone.hold));
         for mut copy in old.copies {

@@ -5,7 +5,7 @@ use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::TestCluster;
 use pinfold_tests::stored;
 
-use super::{change_state, lose_machine, rejoin_second, remove_index, restore_and_start, save_pinset};
+use super::{change_state, lose_machine, rejoin_second, remove_index, restore_and_start, restore_pinset, save_pinset};
 use crate::lifecycle::{Machine, copy_folder, ctl_prints, invite, start, wait_for_text, wait_until_ready};
 use crate::privacy::{add, assert_hidden, is_served};
 
@@ -204,7 +204,9 @@ async fn a_newer_backup_ends_the_uploads_that_the_restore_of_an_older_one_has_br
     let newer = save_pinset(&cluster).await;
     lose_machine(&cluster).await;
     remove_index(&cluster.peer(0).folder);
-    ctl_prints(&cluster.peer(0).folder, &["backup", "restore", "--force", &older]).await;
+    for _ in 0..2 {
+        ctl_prints(&cluster.peer(0).folder, &["backup", "restore", "--force", &older]).await;
+    }
 
     restore_and_start(&cluster, &newer).await;
 
@@ -231,20 +233,23 @@ async fn the_removal_of_all_content_of_an_owner_reaches_a_peer_that_has_yet_to_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pin_that_completes_after_a_recovery_replaces_the_uploads_within_it() {
+async fn a_pin_that_completes_after_a_restore_replaces_the_uploads_within_it() {
     let cluster = start(3).await;
     let part = add(&cluster, &[1], &ON_SECOND).await;
     let whole = add(&cluster, &[1, 2], &ON_SECOND).await;
+    let other = add(&cluster, &[5], &ON_SECOND).await;
     cluster.peer(1).stop().await;
     cluster.leader(&[0, 2]).await;
     cluster.ctl_prints(0, &["pin", "add", "--no-status", "--replication=1", "--allocations=peer0", &whole]).await;
+    add(&cluster, &[3], &["--no-pin", "--replication=1", "--allocations=peer0"]).await;
+    let backup = save_pinset(&cluster).await;
+    add(&cluster, &[4], &["--no-pin", "--replication=1", "--allocations=peer0"]).await;
     cluster.peer(2).stop().await;
-    cluster.peer(0).stop().await;
-    change_state(&cluster, &["recover", "--force"]).await;
+    restore_pinset(&cluster, &backup).await;
 
     rejoin_second(&cluster).await;
 
-    wait_for_text(&cluster.peer(0).folder, &["status", &whole], "PINNED").await;
+    eventually("the records of that peer", || is_listed(&cluster, &other)).await;
     eventually("the end of both records", || async {
         !is_listed(&cluster, &whole).await && !is_listed(&cluster, &part).await
     })
