@@ -28,16 +28,15 @@ struct Source<'a> {
     state: &'a OfflineState,
     /// Whether the pins of the new state come from the same log, so that the indexes can be compared.
     shares_log: bool,
-    /// Only the records that have changed after this log index count.
-    changed_after: Option<u64>,
 }
 
 /// Copies from a state whose pins the new one gets.
 pub async fn copy_own(state: &OfflineState, initial: &mut InitialState, builder: &mut StateBuilder) -> Result<()> {
-    copy(&[Source { state, shares_log: true, changed_after: None }], initial, builder).await
+    copy(&[Source { state, shares_log: true }], initial, builder).await
 }
 
 async fn copy(sources: &[Source<'_>], initial: &mut InitialState, builder: &mut StateBuilder) -> Result<()> {
+    initial.settings.insert(TAKEN_AT.to_owned(), initial.applied.index.to_string());
     let mut ended = HashSet::new();
     for Source { state, .. } in sources {
         add_sources(state, initial);
@@ -59,7 +58,6 @@ fn add_sources(state: &OfflineState, initial: &mut InitialState) {
     }
     let listed: Vec<String> = sources.iter().map(|(cluster, index)| format!("{cluster}:{index}")).collect();
     initial.settings.insert(SOURCES.to_owned(), listed.join(","));
-    initial.settings.insert(TAKEN_AT.to_owned(), initial.applied.index.to_string());
 }
 
 /// A peer that was down must not bring back an upload that has ended.
@@ -112,7 +110,6 @@ async fn copy_records(
         let mut records = source.state.list_records(after).await?;
         let Some(last) = records.last() else { return Ok(()) };
         after = Some(last.id);
-        records.retain(|record| source.changed_after.is_none_or(|index| record.revision > index));
         records.retain_mut(|record| {
             record.copies.retain(is_left);
             record.departed.retain(is_left);
@@ -155,31 +152,21 @@ pub async fn copy_present(
 
 /// Where one of the two is known to be later, only that counts, because it tells which records have ended.
 fn choose<'a>(backup: Option<&'a OfflineState>, present: Option<&'a OfflineState>) -> Vec<Source<'a>> {
-    let of_backup = |state| Source { state, shares_log: true, changed_after: None };
-    let of_present = |state| Source { state, shares_log: false, changed_after: None };
-    let (Some(backup), Some(present)) = (backup, present) else {
-        return backup.map(of_backup).into_iter().chain(present.map(of_present)).collect();
-    };
-    if is_later(backup, present) {
-        return vec![of_backup(backup)];
+    let of_backup = |state| Source { state, shares_log: true };
+    let of_present = |state| Source { state, shares_log: false };
+    match (backup, present) {
+        (Some(backup), Some(present)) if is_later(backup, present) => vec![of_backup(backup)],
+        (Some(backup), Some(present)) if is_later(present, backup) => {
+            vec![Source { state: present, shares_log: present.facts().cluster_id == backup.facts().cluster_id }]
+        }
+        _ => backup.map(of_backup).into_iter().chain(present.map(of_present)).collect(),
     }
-    if is_later(present, backup) {
-        let shares_log = present.facts().cluster_id == backup.facts().cluster_id;
-        return vec![Source { shares_log, ..of_present(present) }];
-    }
-
-    // The present state may come from an older backup.
-    let known = sources_of(backup);
-    let is_outdated =
-        sources_in(&present.facts().settings).iter().all(|(cluster, index)| known.get(cluster) >= Some(index));
-    let changed_after = taken_at(present).filter(|_| is_outdated);
-    vec![of_backup(backup), Source { changed_after, ..of_present(present) }]
 }
 
-/// Whether the records of `state` come from the cluster of `other`, at its time or later.
+/// Whether `state` knows all that has happened to the records of `other`.
 fn is_later(state: &OfflineState, other: &OfflineState) -> bool {
-    let (cluster, index) = position_of(other);
-    sources_of(state).get(&cluster).is_some_and(|known| *known >= index)
+    let known = sources_of(state);
+    sources_of(other).iter().all(|(cluster, index)| known.get(cluster) >= Some(index))
 }
 
 fn position_of(state: &OfflineState) -> (String, u64) {

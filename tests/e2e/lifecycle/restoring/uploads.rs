@@ -1,8 +1,11 @@
 //! What a restore does to uploads without a pin.
 
+use pinfold_common::security::tls::ServiceKind;
+use pinfold_proto::consensus::EndedHoldsCall;
+use pinfold_proto::consensus::space_client::SpaceClient;
 use pinfold_test_http::Request;
 use pinfold_test_support::wait::eventually;
-use pinfold_tests::cluster::TestCluster;
+use pinfold_tests::cluster::{TestCluster, internal_channel};
 use pinfold_tests::stored;
 
 use super::{change_state, lose_machine, rejoin_second, remove_index, restore_and_start, restore_pinset, save_pinset};
@@ -211,6 +214,30 @@ async fn a_newer_backup_ends_the_uploads_that_the_restore_of_an_older_one_has_br
     restore_and_start(&cluster, &newer).await;
 
     assert!(!is_listed(&cluster, &ended).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newer_backup_does_not_end_an_upload_with_which_the_restored_cluster_has_run() {
+    let cluster = start(1).await;
+    let upload = add(&cluster, &[1, 2], &["--no-pin"]).await;
+    let older = save_pinset(&cluster).await;
+    cancel_only_upload(&cluster).await;
+    let space = SpaceClient::new(internal_channel(cluster.peer(0), ServiceKind::Consensus));
+    eventually("the report of the end", || async {
+        space.clone().ended_holds(EndedHoldsCall {}).await.unwrap().into_inner().holds.is_empty()
+    })
+    .await;
+    let newer = save_pinset(&cluster).await;
+    lose_machine(&cluster).await;
+    remove_index(&cluster.peer(0).folder);
+    restore_and_start(&cluster, &older).await;
+    eventually("the upload", || is_served(&cluster, &upload)).await;
+    cluster.peer(0).stop().await;
+    remove_index(&cluster.peer(0).folder);
+
+    restore_and_start(&cluster, &newer).await;
+
+    eventually("the upload", || is_served(&cluster, &upload)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
