@@ -110,6 +110,8 @@ UNIT
 mkdir "$root/old"
 cd "$root"
 pivot_root . old
+# The new root may have its programs in other folders.
+hash -r
 umount --lazy /old
 # As on a real machine, services see later mounts. Systemd leaves this out in a container.
 mount --make-rshared /
