@@ -393,6 +393,8 @@ impl Model {
         let kept = self.keepers().map(|(content, _)| content).filter(|content| content.mode == Mode::Direct);
         let found = kept.chain(&self.garbage | &self.failed);
         self.rescued = found.map(|content| content.file.whole()).collect();
+        let private = self.uploads.iter().filter(|(_, upload)| upload.privacy != Privacy::Public);
+        self.rescued_uploads.extend(private.map(|((_, content), _)| content.file.whole()));
     }
 
     fn remove_block(&mut self, file: File) {

@@ -113,6 +113,8 @@ pub struct Model {
     /// Garbage that a rebuild has found, and what arrives later below a block that it has found. It may belong to any
     /// pin, so it stays while one is unfinished.
     pub rescued: BTreeSet<Content>,
+    /// The uploads without a pin that a rebuild has found while they may have been private.
+    pub rescued_uploads: BTreeSet<Content>,
     /// The content of pins that a restore has made direct. Their holders keep all of it while the pins last.
     pub narrowed: BTreeSet<Content>,
     pub content_backup: Option<Pinset>,
@@ -163,6 +165,7 @@ impl Model {
             failed: BTreeSet::new(),
             failed_in_public: BTreeSet::new(),
             rescued: BTreeSet::new(),
+            rescued_uploads: BTreeSet::new(),
             narrowed: BTreeSet::new(),
             content_backup: None,
             pinset_backup: None,

@@ -42,8 +42,8 @@ impl Model {
             key.owner.user == owner.user && key.file == file && removal.request.privacy != Privacy::Public
         });
         // A rebuild forgets whether garbage was public, and a restore whose request was private.
-        let is_in_doubt =
-            (&self.rescued | &self.narrowed).iter().any(|content| content.blocks().contains(&file.root()));
+        let mut in_doubt = self.rescued.iter().chain(&self.rescued_uploads).chain(&self.narrowed);
+        let is_in_doubt = in_doubt.any(|content| content.blocks().contains(&file.root()));
         let new = match (has_private_version, is_within_private || is_within_upload || was_private || is_in_doubt) {
             (true, _) => Privacy::Private,
             (false, true) => default.or(Privacy::Private),
