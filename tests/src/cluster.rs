@@ -180,11 +180,13 @@ impl TestCluster {
         client.status(consensus::StatusCall {}).await.expect("a status").into_inner()
     }
 
-    /// Waits until the monitor of the peer `at` reports an alert about the peer `about`.
+    /// Waits until an alert about the peer `about` fires at the peer `at`. Resolved alerts do not count, because a slow start
+    /// leaves some.
     pub async fn wait_for_alert(&self, at: usize, about: usize) {
-        let id = self.peer(about).peer_id.to_string();
+        let id = self.peer(about).peer_id.to_bytes();
         eventually("an alert", || async {
-            self.rest(at).get("/health/alerts").await.text().contains(&id).then_some(())
+            let alerts = self.api(at).alerts(api::AlertsRequest {}).await.ok()?.into_inner().alerts;
+            alerts.into_iter().find(|alert| alert.peer_id == id && alert.resolved_at.is_none())
         })
         .await;
     }
