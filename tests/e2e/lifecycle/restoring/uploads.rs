@@ -109,6 +109,24 @@ async fn an_upload_stays_ended_after_the_restore_of_an_older_backup_and_then_of_
     assert!(!is_listed(&cluster, &ended).await);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_is_public_if_its_copy_is_although_the_backup_has_a_private_one() {
+    let cluster = start(1).await;
+    let older = save_pinset(&cluster).await;
+    let upload = add(&cluster, &[1, 2], &["--no-pin", "--private"]).await;
+    let newer = save_pinset(&cluster).await;
+    lose_machine(&cluster).await;
+    remove_index(&cluster.peer(0).folder);
+    restore_and_start(&cluster, &older).await;
+    add(&cluster, &[1, 2], &["--no-pin", "--public"]).await;
+
+    restore_pinset(&cluster, &newer).await;
+
+    eventually("the record", || is_listed(&cluster, &upload)).await;
+    eventually("the upload", || is_served(&cluster, &upload)).await;
+    assert_ne!(cluster.ctl_json(0, &["uploads", "ls"]).await["private"], true);
+}
+
 const ON_SECOND: [&str; 3] = ["--no-pin", "--replication=1", "--allocations=peer1"];
 
 #[tokio::test(flavor = "multi_thread")]
