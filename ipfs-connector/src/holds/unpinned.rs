@@ -23,6 +23,8 @@ pub struct Unpinned {
     pub terms: UploadTerms,
     pub roots: Vec<Cid>,
     pub bytes: u64,
+    /// Whether this peer must find out if the DAGs are complete. The upload may then have sent only some of their blocks.
+    pub is_checked: bool,
     /// `None` while a member has 0.5.0.
     pub record: Option<Reservation>,
     pub kept_for: Option<String>,
@@ -34,7 +36,8 @@ impl Holds {
     pub async fn keep_in_store(&self, upload: Upload, unpinned: Unpinned) -> Result<(u64, Vec<Cid>)> {
         let is_closed = unpinned.record.as_ref().is_some_and(|record| record.is_closed);
         let holds_own = upload.holding() == Holding::OwnBlocks;
-        let mut tops = if holds_own && !is_closed { upload.tops().await? } else { unpinned.roots.clone() };
+        let has_sent_all = is_closed && !unpinned.is_checked;
+        let mut tops = if holds_own && !has_sent_all { upload.tops().await? } else { unpinned.roots.clone() };
 
         let are_roots = tops.len() <= MAX_RECORDED_ROOTS && hash_of_dags(&tops) == hash_of_dags(&unpinned.roots);
         if !are_roots && tops.len() > MAX_PARTS {

@@ -299,6 +299,7 @@ impl Received {
             terms,
             roots: self.roots(),
             bytes: report.bytes,
+            is_checked: self.last_message.ending() != Ending::Unchecked,
             record,
             kept_for,
             privacy: self.privacy(),

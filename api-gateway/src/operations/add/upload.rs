@@ -405,7 +405,7 @@ impl Upload {
         let content = types::Reservation {
             key,
             size_bytes: self.size.bytes + self.skipped_bytes,
-            is_closed: dag == Dag::Complete,
+            is_closed: dag != Dag::Unknown,
             is_single_block: self.blocks == 1 && keeps_only_own,
             ..types::Reservation::default()
         };

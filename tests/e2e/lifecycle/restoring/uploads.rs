@@ -127,6 +127,21 @@ async fn a_record_is_public_if_its_copy_is_although_the_backup_has_a_private_one
     assert_ne!(cluster.ctl_json(0, &["uploads", "ls"]).await["private"], true);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_whose_blocks_were_lost_with_the_index_is_a_finding() {
+    let cluster = start(1).await;
+    let folder = &cluster.peer(0).folder;
+    add(&cluster, &[1, 2], &["--no-pin"]).await;
+    let backup = save_pinset(&cluster).await;
+    lose_machine(&cluster).await;
+    remove_index(folder);
+    stored::delete_packs(cluster.peer(0));
+
+    restore_and_start(&cluster, &backup).await;
+
+    wait_for_text(folder, &["health"], "lost blocks of 1 upload without a pin").await;
+}
+
 const ON_SECOND: [&str; 3] = ["--no-pin", "--replication=1", "--allocations=peer1"];
 
 #[tokio::test(flavor = "multi_thread")]

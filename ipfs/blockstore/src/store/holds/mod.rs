@@ -75,7 +75,7 @@ pub struct Hold {
     pub since: i64,
     /// Whether it has no time limit.
     pub is_kept: bool,
-    /// Whether it has brought all the blocks that it keeps. If one of them is missing, it has been lost.
+    /// Whether all the blocks that it keeps have been there. If one of them is missing, it has been lost.
     pub is_closed: bool,
     pub user: String,
     pub bytes: u64,
