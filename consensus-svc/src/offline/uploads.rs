@@ -197,6 +197,8 @@ fn sources_in(settings: &BTreeMap<String, String>) -> BTreeMap<String, u64> {
 fn carried(mut record: Reservation, other: Option<Reservation>, initial: &InitialState) -> Reservation {
     // Only its holder knows whether a copy is private, and tells it by claiming a departed copy.
     let is_privacy_known = other.as_ref().is_none_or(|other| other.private == record.private);
+    let listed: Vec<UploadCopy> =
+        record.copies.iter().chain(other.iter().flat_map(|other| &other.copies)).cloned().collect();
     let mut all = [take(&mut record.copies), take(&mut record.departed)].concat();
     if let Some(other) = other {
         record.expire_at_seconds = later_expiry(&record, &other);
@@ -207,7 +209,8 @@ fn carried(mut record: Reservation, other: Option<Reservation>, initial: &Initia
     all.sort_by_key(|copy| (copy.peer_id.clone(), Reverse(copy.hold)));
     all.dedup_by(|next, first| next.peer_id == first.peer_id);
 
-    let stays_listed = |copy: &UploadCopy| is_privacy_known && copy.peer_id == initial.own.peer_id;
+    let stays_listed =
+        |copy: &UploadCopy| is_privacy_known && copy.peer_id == initial.own.peer_id && listed.contains(copy);
     (record.copies, record.departed) = all.into_iter().partition(stays_listed);
     record.departed.sort_by_key(|copy| copy.peer_id != initial.own.peer_id);
     record.departed.truncate(MAX_DEPARTED);

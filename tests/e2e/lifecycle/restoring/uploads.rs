@@ -119,8 +119,10 @@ async fn a_record_is_public_if_its_copy_is_although_the_backup_has_a_private_one
     remove_index(&cluster.peer(0).folder);
     restore_and_start(&cluster, &older).await;
     add(&cluster, &[1, 2], &["--no-pin", "--public"]).await;
+    cluster.peer(0).stop().await;
+    ctl_prints(&cluster.peer(0).folder, &["backup", "restore", "--force", &newer]).await;
 
-    restore_pinset(&cluster, &newer).await;
+    restore_and_start(&cluster, &newer).await;
 
     eventually("the record", || is_listed(&cluster, &upload)).await;
     eventually("the upload", || is_served(&cluster, &upload)).await;
