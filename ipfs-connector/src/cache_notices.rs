@@ -27,10 +27,11 @@ pub async fn send(node: &EmbeddedNode, channels: &Channels, peers: PeersHandle) 
         return;
     }
 
+    let what_is_hidden = || (node.store().hidings(), node.seal());
     loop {
-        let (hidings, began) = (node.store().hidings(), Instant::now());
+        let (hidden, began) = (what_is_hidden(), Instant::now());
         let mut told = HashSet::from([channels.own()]);
-        while node.store().hidings() == hidings {
+        while what_is_hidden() == hidden {
             let view = peers.current();
             let is_untold = |peer: &&PeerInfo| {
                 peer.state != PeerState::Removed && !told.contains(&peer.peer_id) && began.elapsed() < CACHE_LIFETIME
