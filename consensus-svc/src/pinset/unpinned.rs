@@ -245,7 +245,9 @@ fn end(view: &mut View, index: u64, order: &EndUpload) {
     }
     // Such a copy has not ended on its disk, which must learn it if the whole upload ends before that disk returns.
     if is_departure {
-        record.departed.splice(..0, ended);
+        let is_taken_over = |gone: &UploadCopy| record.copies.iter().any(|copy| copy.hold == gone.hold);
+        let departed: Vec<UploadCopy> = ended.into_iter().filter(|gone| !is_taken_over(gone)).collect();
+        record.departed.splice(..0, departed);
         record.departed.truncate(MAX_DEPARTED);
     }
     replace(view, index, record);

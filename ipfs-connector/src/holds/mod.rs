@@ -6,6 +6,7 @@
 
 pub mod contents;
 mod edits;
+mod inherited;
 mod missing;
 mod previous;
 mod records;
@@ -75,6 +76,7 @@ pub struct Inner {
 struct Progress {
     /// The log with whose records all holds have been compared since the start.
     compared_log: Option<String>,
+    inherited: inherited::Search,
     /// From the last reply about ended holds.
     withdrawn_at: u64,
     /// When the work was last done that is not urgent.

@@ -12,8 +12,9 @@ use pinfold_proto::consensus::report_holds_reply::Recorded;
 use pinfold_proto::consensus::{
     DecideCall, EndedHoldsCall, HoldOfUpload, ReportHoldsCall, UnpinnedCall, decide_call, decide_reply,
 };
-use pinfold_proto::types::{Reservation, UploadEnd};
+use pinfold_proto::types::{Reservation, ReservationsReply, UploadEnd, UploadPosition};
 
+use super::inherited::Search;
 use super::{CALL_DEADLINE, Holds, Progress};
 use crate::error::Result;
 use crate::hold_table::{hold_of_upload, record_of, with_record};
@@ -54,6 +55,10 @@ impl Holds {
         if let Some(name) = log.as_ref().filter(|_| log != progress.compared_log && !is_converting) {
             self.compare_all(name).await?;
             progress.compared_log = log;
+            progress.inherited = Search::default();
+        }
+        if let Some(node) = self.table.embedded().filter(|_| progress.compared_log.is_some()) {
+            self.restore_inherited(node, &mut progress.inherited).await?;
         }
         if has_records && stages.contains(&Stage::Unrecorded) {
             self.take_over().await?;
@@ -75,12 +80,6 @@ impl Holds {
                 call("list the ended uploads", CALL_DEADLINE, self.space().ended_holds(EndedHoldsCall {})).await?;
             if std::mem::replace(&mut progress.withdrawn_at, reply.withdrawn_at) != reply.withdrawn_at {
                 self.tracker.node.forget_fetched_blocks();
-                // The earlier peer of the disks may have been removed only now.
-                if let Some(node) = self.table.embedded()
-                    && node.store().keeps_inherited().await?
-                {
-                    progress.compared_log = None;
-                }
             }
             if reply.holds.is_empty() {
                 return Ok(reply.has_records);
@@ -202,6 +201,12 @@ impl Holds {
         Ok(())
     }
 
+    /// Each record has the copy of `peer`, if there is one, and all departed copies.
+    pub(super) async fn list_records(&self, peer: &PeerId, after: Option<UploadPosition>) -> Result<ReservationsReply> {
+        let request = UnpinnedCall { user: None, peer_id: peer.to_bytes(), after, with_departed: true };
+        Ok(call("list the uploads", CALL_DEADLINE, self.space().unpinned(request)).await?)
+    }
+
     /// Compares in both directions, after a start and after the pinset has been replaced.
     async fn compare_all(&self, log: &str) -> Result<()> {
         let is_restored = self.are_restored().await?;
@@ -216,8 +221,7 @@ impl Holds {
 
         let mut after = None;
         loop {
-            let request = UnpinnedCall { user: None, peer_id: self.own.to_bytes(), after, with_departed: true };
-            let page = call("list the uploads", CALL_DEADLINE, self.space().unpinned(request)).await?;
+            let page = self.list_records(&self.own, after).await?;
             let Some(next) = page.next else { break };
             after = Some(next);
             self.compare_listed(page.reservations, has_all_holds).await?;

@@ -132,6 +132,20 @@ fn a_record_outlasts_its_last_peer_without_a_charge_until_it_is_cancelled() {
 }
 
 #[test]
+fn a_copy_that_another_peer_has_taken_over_does_not_depart() {
+    let mut view = View::default();
+    keep_on(&mut view, 1, &[copy(1, 10)], 0);
+    let taken_over = upload(&view, &[copy(2, 10)], 0);
+    apply(&mut view, 2, Change::Adopt(taken_over));
+
+    let order = EndUpload { id: ID, up_to_index: 0, copy: Some(copy(1, 10)), reason: UploadEnd::Reported.into() };
+    apply(&mut view, 3, Change::End(order));
+
+    let record = record(&view, ID).unwrap();
+    assert_eq!((record.copies, record.departed), (vec![copy(2, 10)], Vec::new()));
+}
+
+#[test]
 fn a_private_repetition_ends_all_public_copies() {
     let mut view = View::default();
     keep_on(&mut view, 1, &[copy(1, 10), copy(2, 20), copy(3, 30)], 0);

@@ -189,6 +189,27 @@ async fn a_replacement_gets_the_uploads_of_a_disk_without_its_index() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_gets_an_upload_that_a_pin_covers_before_the_earlier_peer_is_removed() {
+    let cluster = start(3).await;
+    add(&cluster, &[1, 2], &["--replication=-1"]).await;
+    let upload = add(&cluster, &[1], &ON_SECOND).await;
+    eventually("the record", || is_listed(&cluster, &upload)).await;
+    cluster.peer(1).kill().await;
+    cluster.leader(&[0, 2]).await;
+    remove_index(&cluster.peer(1).folder);
+    let disk = cluster.peer(1).folder.with_file_name("old-disk");
+    copy_folder(&cluster.peer(1).folder.join("ipfs"), &disk);
+    let new = Machine::init(&["--join", &invite(&cluster, &[]).await, "--data", disk.to_str().unwrap()]).await;
+    let _running = new.start();
+
+    let holders = async || cluster.ctl_json(0, &["uploads", "ls"]).await["peers"].as_array().unwrap().len();
+    eventually("the copy of the new peer", || async { holders().await == 2 }).await;
+    cluster.ctl_prints(0, &["peers", "rm", "--force", "peer1"]).await;
+
+    eventually("the departure", || async { holders().await == 1 }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn uploads_that_have_ended_while_their_peer_was_down_stay_ended_after_a_recovery() {
     let cluster = start(3).await;
     let cancelled = add(&cluster, &[1, 2], &ON_SECOND).await;

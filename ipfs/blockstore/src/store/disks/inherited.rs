@@ -17,10 +17,8 @@ pub(super) const INHERITED: &str = "inherited";
 /// The key of the cluster that has used the disks before their index was lost, until another cluster uses them.
 const CLUSTER_OF_DISKS: &str = "cluster_of_disks";
 
-/// The key that is 1 if a disk has come from this peer without its index.
-fn mark_of(peer: &str) -> String {
-    format!("disk_of:{peer}")
-}
+/// Begins the keys that name the peers whose disks have come without their index.
+const DISK_OF: &str = "disk_of:";
 
 /// 0 if a label names no cluster.
 fn number_of(cluster: &str) -> i64 {
@@ -35,7 +33,7 @@ impl Shared {
         }
         let is_foreign = label.store != 0 && label.peer != self.options.peer;
         if is_foreign {
-            set(&mut *self.database.writer.acquire().await?, &mark_of(&label.peer), 1).await?;
+            set(&mut *self.database.writer.acquire().await?, &format!("{DISK_OF}{}", label.peer), 1).await?;
         }
         if label.has_inherited || is_foreign {
             return self.set_inherited(true).await;
@@ -81,9 +79,10 @@ impl Store {
         self.shared.run("look for garbage", work).await
     }
 
-    /// Whether a disk has come from this other peer without its index.
-    pub async fn has_disk_of(&self, peer: &str) -> Result<bool> {
-        Ok(self.mark(&mark_of(peer)).await? != 0)
+    /// The other peers whose disks have come without their index.
+    pub async fn earlier_peers(&self) -> Result<Vec<String>> {
+        let query = sqlx::query_scalar("SELECT substr(key, length(?1) + 1) FROM meta WHERE key GLOB ?1 || '*'");
+        self.shared.run("read the index", query.bind(DISK_OF).fetch_all(&self.shared.database.readers)).await
     }
 
     /// Lets the inherited blocks go like those of a rebuild.

@@ -317,7 +317,7 @@ async fn inherited_blocks_outlast_a_pin_and_a_rebuild_until_they_are_dropped() {
         store
     };
     let store = rebuild().await;
-    assert!(store.has_disk_of("own").await.unwrap() && !store.has_disk_of("stranger").await.unwrap());
+    assert_eq!(store.earlier_peers().await.unwrap(), ["own"]);
     store.close().await;
     let store = rebuild().await;
     store.set_reclaiming(true);
