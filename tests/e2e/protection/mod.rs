@@ -30,11 +30,21 @@ async fn start_in(places: &[(&str, &str)], grace: &str) -> TestCluster {
 
 /// Waits until a peer has no findings, no copy is being made, and all members work. Returns the JSON of `ctl health`.
 pub async fn wait_until_protected(cluster: &TestCluster, at: usize) -> Value {
+    wait_until_protected_except(cluster, at, |_, _| false).await
+}
+
+/// `is_excused` gets a finding and all findings.
+async fn wait_until_protected_except(
+    cluster: &TestCluster,
+    at: usize,
+    is_excused: impl Fn(&Value, &[Value]) -> bool,
+) -> Value {
     eventually("full protection", || async {
         let (_, out, _) = cluster.run_ctl(at, &["--enc", "json", "health"]).await;
         let health: Value = serde_json::from_str(&out).ok()?;
-        let findings = health["findings"].as_array()?.iter();
-        let left = findings.filter(|finding| !IGNORED.iter().any(|kind| finding["kind"] == *kind));
+        let findings = health["findings"].as_array()?;
+        let left = findings.iter().filter(|finding| !IGNORED.iter().any(|kind| finding["kind"] == *kind));
+        let left = left.filter(|finding| !is_excused(finding, findings));
         // Tests restart their peers more often than operators do.
         let left = left.filter(|finding| finding["subject"] != "flapping");
         let left = progress(left.map(|finding| finding["what"].to_string()).collect::<Vec<_>>());

@@ -13,7 +13,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
-use super::{start_in, wait_until_protected};
+use super::{start_in, wait_until_protected_except};
 use crate::joining::{Joined, join};
 
 const PLACES: [(&str, &str); 5] = [("a", "m1"), ("a", "m1"), ("a", "m2"), ("b", "m3"), ("c", "m4")];
@@ -122,10 +122,18 @@ impl History {
         Some((predicted, actual))
     }
 
+    /// A peer that has failed often gets no copies for up to an hour, even if they would spread a pin better.
+    async fn wait_until_protected(&self) -> Value {
+        let awaits_stable_peer = |finding: &Value, all: &[Value]| {
+            finding["kind"] == "spread" && all.iter().any(|other| other["subject"] == "flapping")
+        };
+        wait_until_protected_except(&self.cluster, 0, awaits_stable_peer).await
+    }
+
     /// Waits for full protection, and deletes the blocks of former holders, which no prediction counts on.
     async fn settle(&mut self) {
         self.restart_all().await;
-        wait_until_protected(&self.cluster, 0).await;
+        self.wait_until_protected().await;
         eventually("the end of all moves", || async {
             self.cluster.run_ctl(0, &["ipfs", "gc"]).await;
             let mut differences = Vec::new();
@@ -142,7 +150,7 @@ impl History {
             progress(differences).is_empty()
         })
         .await;
-        wait_until_protected(&self.cluster, 0).await;
+        self.wait_until_protected().await;
     }
 }
 
@@ -178,9 +186,10 @@ async fn a_prediction_is_never_too_good_and_is_exact_once_the_cluster_has_settle
         history.settle().await;
     }
 
-    let health = wait_until_protected(&history.cluster, 0).await;
+    let health = history.wait_until_protected().await;
+    let is_spread = health["findings"].as_array().unwrap().iter().all(|finding| finding["kind"] != "spread");
     for outage in health["survival"]["outages"].as_array().unwrap() {
-        assert_eq!(outage["unreadable_pins"], outage["single_copy_pins"], "{outage}");
+        assert!(!is_spread || outage["unreadable_pins"] == outage["single_copy_pins"], "{outage}");
         assert!(outage["scope"] == "zone" || outage["changes_stop"] == false, "{outage}");
     }
 }
