@@ -141,6 +141,9 @@ impl Holds {
         }
         let mut progress = self.progress.lock().await;
         let is_slow_due = is_requested || progress.slow_work_at.is_none_or(|at| at.elapsed() >= LONG_INTERVAL);
+        if is_requested {
+            progress.inherited.rests_until = None;
+        }
         self.import_leases().await?;
         let stages = self.table.stages().await?;
         if stages.contains(&Stage::Pinned) {

@@ -3,10 +3,11 @@
 use pinfold_common::security::tls::ServiceKind;
 use pinfold_proto::consensus::EndedHoldsCall;
 use pinfold_proto::consensus::space_client::SpaceClient;
-use pinfold_test_http::Request;
+use pinfold_test_http::{Part, Request};
 use pinfold_test_support::wait::eventually;
 use pinfold_tests::cluster::{TestCluster, internal_channel};
 use pinfold_tests::stored;
+use serde_json::json;
 
 use super::{change_state, lose_machine, rejoin_second, remove_index, restore_and_start, restore_pinset, save_pinset};
 use crate::lifecycle::{Machine, copy_folder, ctl_prints, invite, start, wait_for_text, wait_until_ready};
@@ -168,16 +169,21 @@ async fn a_peer_that_rejoins_without_its_index_gets_its_uploads_back() {
     assert_eq!(stored::intact(cluster.peer(1), &[1, 2, 3, 4]), [1, 2, 3, 4]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_replacement_gets_the_uploads_of_a_disk_without_its_index() {
-    let cluster = start(3).await;
-    let upload = add(&cluster, &[1, 2], &ON_SECOND).await;
+/// Kills the second of three peers, and prepares a new one with its disk.
+async fn replace_second_without_index(cluster: &TestCluster) -> Machine {
     cluster.peer(1).kill().await;
     cluster.leader(&[0, 2]).await;
     remove_index(&cluster.peer(1).folder);
     let disk = cluster.peer(1).folder.with_file_name("old-disk");
     copy_folder(&cluster.peer(1).folder.join("ipfs"), &disk);
-    let new = Machine::init(&["--join", &invite(&cluster, &[]).await, "--data", disk.to_str().unwrap()]).await;
+    Machine::init(&["--join", &invite(cluster, &[]).await, "--data", disk.to_str().unwrap()]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_gets_the_uploads_of_a_disk_without_its_index() {
+    let cluster = start(3).await;
+    let upload = add(&cluster, &[1, 2], &ON_SECOND).await;
+    let new = replace_second_without_index(&cluster).await;
     let _running = new.start();
     wait_for_text(&cluster.peer(0).folder, &["health"], "collects no garbage").await;
 
@@ -194,12 +200,7 @@ async fn a_replacement_gets_an_upload_that_a_pin_covers_before_the_earlier_peer_
     add(&cluster, &[1, 2], &["--replication=-1"]).await;
     let upload = add(&cluster, &[1], &ON_SECOND).await;
     eventually("the record", || is_listed(&cluster, &upload)).await;
-    cluster.peer(1).kill().await;
-    cluster.leader(&[0, 2]).await;
-    remove_index(&cluster.peer(1).folder);
-    let disk = cluster.peer(1).folder.with_file_name("old-disk");
-    copy_folder(&cluster.peer(1).folder.join("ipfs"), &disk);
-    let new = Machine::init(&["--join", &invite(&cluster, &[]).await, "--data", disk.to_str().unwrap()]).await;
+    let new = replace_second_without_index(&cluster).await;
     let _running = new.start();
 
     let holders = async || cluster.ctl_json(0, &["uploads", "ls"]).await["peers"].as_array().unwrap().len();
@@ -207,6 +208,42 @@ async fn a_replacement_gets_an_upload_that_a_pin_covers_before_the_earlier_peer_
     cluster.ctl_prints(0, &["peers", "rm", "--force", "peer1"]).await;
 
     eventually("the departure", || async { holders().await == 1 }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_inherited_upload_that_was_collected_does_not_return_within_private_content() {
+    let keeps = vec![
+        ("api.ipfsproxy.keep_unpinned", json!(true)),
+        ("cluster.replication_factor_min", json!(3)),
+        ("cluster.replication_factor_max", json!(3)),
+    ];
+    let cluster = crate::repin::start(3, [crate::repin::settings("10m"), keeps].concat()).await;
+    let data = stored::file(&[1]);
+    let request = Request::line(&format!("POST /api/v0/add?pin=false&{}", stored::AS_PIECES));
+    let added = request.multipart(&[Part::file("f", &data)]).send(&cluster.port(1, "api.ipfsproxy")).await.unwrap();
+    let upload = added.json()["Hash"].as_str().unwrap().to_owned();
+    eventually("the record", || is_listed(&cluster, &upload)).await;
+    let new = replace_second_without_index(&cluster).await;
+    let running = new.start();
+    let new_id = new.id();
+    let on_new = format!("--allocations={new_id}");
+    eventually("the copy of the new peer", || is_listed(&cluster, &new_id)).await;
+    ctl_prints(&new.folder, &["disks", "drop-inherited"]).await;
+    cluster.run_ctl(0, &["ipfs", "gc"]).await;
+    eventually("the end of that copy", || async { !is_listed(&cluster, &new_id).await }).await;
+    add(&cluster, &[1, 2], &["--no-pin", "--private", "--replication=1", &on_new]).await;
+
+    drop(running);
+    let _running = new.start();
+
+    wait_until_ready(&new.folder).await;
+    // The peer ends this upload only when it has compared its holds with the records.
+    let later = add(&cluster, &[9], &["--no-pin", "--public", "--replication=1", &on_new]).await;
+    cluster.run_ctl(0, &["pin", "rm", "--purge", "--force", &later]).await;
+    let gateway = cluster.port(0, "ipfs.gateway");
+    let status = async |cid: &str| Request::line(&format!("GET /ipfs/{cid}")).send(&gateway).await.unwrap().status;
+    eventually("the end of the later upload", || async { status(&later).await != 200 }).await;
+    assert_ne!(status(&upload).await, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
