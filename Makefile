@@ -64,7 +64,7 @@ check-msrv:
 
 # Runs tiers of tests/tiers.txt. ONLY="a b" selects the tests whose names contain a or b. JOBS=n runs at most n at a time.
 RUN_TESTS = $(TARGET_DIR)/debug/run-tests --built $(BUILT) $(addprefix --only=,$(ONLY)) $(addprefix --jobs=,$(JOBS))
-FOR_HOURS = --timeout-seconds 14400
+FOR_HOURS = --timeout-seconds 43200
 
 # Run the unit tests, and the rules for code and documentation.
 test-quick: build-tests
