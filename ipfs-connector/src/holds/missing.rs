@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use ipfs_node::{EmbeddedNode, Hold, Stage};
+use ipfs_node::{EmbeddedNode, Hold, Reader, Stage};
 use pinfold_common::Cid;
 use pinfold_common::ids::cid_from_bytes;
 use pinfold_common::model::pin::Privacy;
@@ -15,6 +15,10 @@ use super::Holds;
 use super::records::GATEWAY_SECONDS;
 use crate::error::Result;
 use crate::hold_table::with_record;
+
+/// The values of the mark in the store that has the result of the last search for a copy.
+const FOUND: i64 = 1;
+const ABSENT: i64 = 2;
 
 impl Holds {
     pub(super) async fn compare_listed(&self, mut records: Vec<Reservation>, has_all_holds: bool) -> Result<()> {
@@ -50,23 +54,37 @@ impl Holds {
         }
         let own = self.own.to_bytes();
         if let Some(copy) = record.departed.iter().find(|copy| copy.peer_id == own) {
-            self.restore_if_present(node, record, copy).await?;
+            self.restore_once(node, record, copy, false).await?;
         }
         Ok(())
     }
 
-    /// Restores a copy that this peer must yet claim. Returns whether the disks have any of it.
-    pub(super) async fn restore_if_present(
+    /// Restores a copy that this peer must yet claim, if the disks have any of it. Returns whether it has been found, now or
+    /// earlier. Its record may still list it after this peer has given it up.
+    pub(super) async fn restore_once(
         &self,
         node: &EmbeddedNode,
         record: &Reservation,
         copy: &UploadCopy,
+        is_held: bool,
     ) -> Result<bool> {
-        let is_present = has_any(node, &tops_of(record, copy)).await?;
-        if is_present {
+        let mark = format!("searched_hold:{}", copy.hold);
+        let earlier = node.store().mark(&mark).await?;
+        let tops = tops_of(record, copy);
+        let is_found = match earlier {
+            FOUND => return Ok(true),
+            _ if is_held => true,
+            ABSENT if !record.private => may_become_public(node, &tops).await?,
+            _ => has_any(node, &tops).await?,
+        };
+        if is_found && !is_held {
             self.save_again(node, record, copy, Stage::Unconfirmed).await?;
         }
-        Ok(is_present)
+        let result = if is_found { FOUND } else { ABSENT };
+        if result != earlier {
+            node.store().set_mark(&mark, result).await?;
+        }
+        Ok(is_found)
     }
 
     async fn save_again(
@@ -104,4 +122,16 @@ async fn has_any(node: &EmbeddedNode, blocks: &[Cid]) -> Result<bool> {
         }
     }
     Ok(false)
+}
+
+/// Whether a later disk has brought one of these blocks, or it is public anyway. Any other block may have come with private
+/// content.
+async fn may_become_public(node: &EmbeddedNode, blocks: &[Cid]) -> Result<bool> {
+    for block in blocks {
+        if node.store().has_lost_privacy(block).await? {
+            return Ok(true);
+        }
+    }
+    let needed = node.needed(blocks, Reader::Stranger).await?;
+    Ok(needed.iter().any(|(is_needed, size)| *is_needed && size.is_some()))
 }

@@ -212,6 +212,15 @@ async fn a_replacement_gets_an_upload_that_a_pin_covers_before_the_earlier_peer_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_inherited_upload_that_was_collected_does_not_return_within_private_content() {
+    collect_inherited_and_upload_privately(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_inherited_upload_that_was_absent_does_not_return_within_private_content() {
+    collect_inherited_and_upload_privately(false).await;
+}
+
+async fn collect_inherited_and_upload_privately(is_on_disk: bool) {
     let keeps = vec![
         ("api.ipfsproxy.keep_unpinned", json!(true)),
         ("cluster.replication_factor_min", json!(3)),
@@ -223,11 +232,16 @@ async fn an_inherited_upload_that_was_collected_does_not_return_within_private_c
     let added = request.multipart(&[Part::file("f", &data)]).send(&cluster.port(1, "api.ipfsproxy")).await.unwrap();
     let upload = added.json()["Hash"].as_str().unwrap().to_owned();
     eventually("the record", || is_listed(&cluster, &upload)).await;
+    if !is_on_disk {
+        cluster.peer(1).kill().await;
+        stored::delete_packs(cluster.peer(1));
+    }
     let new = replace_second_without_index(&cluster).await;
     let running = new.start();
     let new_id = new.id();
     let on_new = format!("--allocations={new_id}");
-    eventually("the copy of the new peer", || is_listed(&cluster, &new_id)).await;
+    wait_until_ready(&new.folder).await;
+    eventually("the copy of the new peer", || async { is_listed(&cluster, &new_id).await == is_on_disk }).await;
     ctl_prints(&new.folder, &["disks", "drop-inherited"]).await;
     cluster.run_ctl(0, &["ipfs", "gc"]).await;
     eventually("the end of that copy", || async { !is_listed(&cluster, &new_id).await }).await;
