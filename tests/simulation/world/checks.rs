@@ -331,6 +331,9 @@ impl World {
                 State::Draining => !row.removing && !self.pins.iter().any(|p| p.allocations.contains(&row.peer_id)),
                 State::Away | State::Removed => false,
             };
+            if self.leader().is_some_and(|leader| self.peers[leader].heard_ipfs_down.contains_key(&row.node_id)) {
+                return Some(format!("the leader has not heard that the IPFS node of node {} is back", row.node_id));
+            }
             if !is_done {
                 return Some(format!("node {} is {:?} or still has pins", row.node_id, row.state()));
             }
