@@ -11,8 +11,7 @@ use pinfold_common::time::Timestamp;
 use pinfold_proto::consensus::{HoldOfUpload, ReportHoldsCall};
 use pinfold_proto::types::{Reservation, UploadCopy};
 
-use super::Holds;
-use super::records::GATEWAY_SECONDS;
+use super::{GATEWAY_SECONDS, Holds};
 use crate::error::Result;
 use crate::hold_table::with_record;
 

@@ -40,6 +40,8 @@ use crate::hold_table::{Table, parse_cids};
 use crate::tracker::Tracker;
 use crate::tracker::pinned_holds::{end_pinned, end_unless_pending};
 
+/// Seconds for which a new upload is left to its gateway.
+const GATEWAY_SECONDS: i64 = 15;
 /// Interval of the comparison while holds wait for something, and otherwise.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 const LONG_INTERVAL: Duration = Duration::from_secs(10);

@@ -15,7 +15,7 @@ use pinfold_proto::consensus::{
 use pinfold_proto::types::{Reservation, ReservationsReply, UploadEnd, UploadPosition};
 
 use super::inherited::Search;
-use super::{CALL_DEADLINE, Holds, Progress};
+use super::{CALL_DEADLINE, GATEWAY_SECONDS, Holds, Progress};
 use crate::error::Result;
 use crate::hold_table::{hold_of_upload, record_of, with_record};
 use crate::tracker::currency::log_name;
@@ -24,8 +24,6 @@ use crate::tracker::displacing::end_displaced;
 /// The mark in the store that stands for the log with which its holds were last compared. It is 0 in a new store and
 /// after a rebuild, when holds may be missing.
 const LOG_MARK: &str = "holds_of_log";
-/// Seconds for which a new upload is left to its gateway.
-pub(super) const GATEWAY_SECONDS: i64 = 15;
 /// Maximum number of holds in one report. A record may have 40 kB.
 const REPORTED_AT_ONCE: usize = 64;
 
