@@ -29,7 +29,13 @@ impl Holds {
             return Ok(());
         }
         for peer in node.store().earlier_peers().await?.iter().filter_map(|peer| peer.parse().ok()) {
-            if !search.finished.contains(&peer) && self.restore_copies_of(node, peer).await? {
+            if search.finished.contains(&peer) {
+                continue;
+            }
+            let has_found_all = self.restore_copies_of(node, peer).await?;
+            // A hold reaches the blocks below its tops only when their links are known.
+            node.store().hash_needed().await?;
+            if has_found_all {
                 search.finished.insert(peer);
             }
         }
